@@ -141,12 +141,11 @@ fn reads(criterion: &mut Criterion) {
     store.apply(2, &batch(0, KEYS)).expect("applies");
     let keys: Vec<RecordKey> = (0..KEYS)
         .map(|key| RecordKey {
-            is_view: false,
             slot: 1,
             epoch: 1,
             feature_group: 1,
             record: record(key).identifier.as_bytes().clone(),
-            look_back_seconds: 0,
+            ..RecordKey::default()
         })
         .collect();
     let five: Vec<FeatureOrdinal> = [1, 11, 21, 31, 41].map(FeatureOrdinal).to_vec();

@@ -13,11 +13,15 @@ const ENCODED: [&str; 3] = ["GetRecordResponse", "BatchGetRecordResponse", "Scan
 const RAW: [&str; 2] = ["PutRecordRequest", "BatchWriteRecordRequest"];
 
 /// Messages of `granary.v1` that the command line prints as JSON, field by field.
-const SERIALIZED: [&str; 21] = [
+const SERIALIZED: [&str; 25] = [
     "AcceptDataLossResponse",
     "DefinitionChange",
     "DefinitionPlan",
     "FeatureViewStatus",
+    "Baseline",
+    "Drift",
+    "RecordTimes",
+    "ServedFreshness",
     "Lineage",
     "LineageEdge",
     "LineageNode",
@@ -72,6 +76,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .btree_map(".granary.internal.v1.Catalog")
         .btree_map(".granary.internal.v1.SetWarehouse")
         .btree_map(".granary.internal.v1.StatisticsManifest")
+        .btree_map(".granary.internal.v1.TrainingSample")
         .btree_map(".granary.internal.v1.Cut")
         .btree_map(".granary.internal.v1.RepairProgress")
         .btree_map(".granary.internal.v1.ViewReply")

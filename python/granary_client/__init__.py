@@ -47,7 +47,7 @@ from .jobs import Job
 from .lineage import LineageNode
 from .load import EarlierLoad, LoadResult, RepeatedLoadWarning
 from .offline_status import ExternalFile, OfflineStatus
-from .profile import Distribution, Drift, ExpectationResult, FeatureProfile, Profile
+from .profile import Distribution, Drift, ExpectationResult, FeatureProfile, Profile, ServedFreshness
 from .quotas import Quota, Quotas, Usage
 from .saved_sets import SavedTrainingSet
 from .schema import Schema
@@ -121,6 +121,7 @@ __all__ = [
     "SavedTrainingSet",
     "Schema",
     "ServerError",
+    "ServedFreshness",
     "ServiceFeature",
     "ServiceVersion",
     "Session",

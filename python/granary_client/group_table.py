@@ -221,8 +221,9 @@ class TableCalls:
         """Returns the statistics of the features, their drift since training, and the results of the expectations.
 
         Args:
-            training_set: The name of a saved one. By default each feature is compared with the newest that has it.
-            written_since: Judges the rows written from then on. By default those of the 24 hours up to the last write.
+            training_set: The name of a saved one. By default the baselines of all feature services are compared.
+            written_since: Judges the rows written from then on. By default those of the 24 hours up to the last write,
+                after the oldest training set.
             wait: First waits until the offline store has all writes from before this call.
         """
         return self._query(profile(self.name, training_set, written_since, timeout), wait)

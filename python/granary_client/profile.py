@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import datetime as dt
 from collections.abc import Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from html import escape
 from itertools import pairwise
 
@@ -51,36 +51,81 @@ class Distribution:
 
 @dataclass(frozen=True)
 class Drift:
-    """How a distribution differs from that of the training set.
+    """The comparison of a feature with one baseline.
 
     Attributes:
-        drifted: Whether a measure is above its threshold.
-        measures: The value and the threshold of `psi`, `distance` and `null_increase`, as far as they apply.
+        drifted: Whether `ratio` is above 1.
+        source: What was compared: `written` or `served`.
+        service: Such as `fraud@1`; empty if the call has named the training set.
+        training_set: The name of the baseline's training set.
+        ratio: A difference relative to its threshold.
+        sentence: What has changed, since when, and who wrote the rows; empty unless the feature has drifted.
+        since: An estimate of when the first changed row was written or read, in UTC.
+        principals: Who wrote the changed rows; empty without authentication.
+        only_nulls: Whether nothing else is compared, as for a Timestamp.
     """
 
     drifted: bool
-    measures: dict[str, tuple[float, float]]
+    source: str
+    service: str
+    training_set: str
+    ratio: float
+    sentence: str
+    since: dt.datetime | None
+    principals: list[str]
+    only_nulls: bool
+
+
+@dataclass(frozen=True)
+class ServedFreshness:
+    """How old the values in a sample of one reader's online reads were.
+
+    Attributes:
+        service: Such as `fraud@1`; empty for reads without a service.
+        role: The role or the keys of the group, if the service reads the group several times.
+        sampled_reads: The size of the sample.
+        not_found_share: Of the reads that found no record, from 0 to 1.
+        expired_share: Of the reads whose record had expired, or was older than the look-back.
+        ages: 101 percentiles of the age at the other reads, so `ages[50]` is the median. Empty if there are none.
+    """
+
+    service: str
+    role: str
+    sampled_reads: int
+    not_found_share: float
+    expired_share: float
+    ages: list[dt.timedelta] = field(repr=False)
 
 
 @dataclass(frozen=True)
 class FeatureProfile:
-    """The statistics of one feature. A distribution is None without such rows, and a drift with fewer than 100.
+    """The statistics of one feature. A distribution is None without such rows.
 
     Attributes:
-        written: Of what was recently written.
+        written: Of the puts in the profile's period.
         served: Of a sample of what was read online. It needs the permission `GetRecord`.
         training: Of what the training set gave out.
-        training_set: Its name, or an empty text.
-        written_drift: Of `written` from `training`.
-        served_drift: Of `served` from `training`.
+        written_for_training: Of the puts that the training set was joined from.
+        training_set: Its name, or an empty text. Of several sets, the one from which the feature has drifted most.
+        drifts: The comparisons that had 100 rows on both sides, the largest ratio first.
     """
 
     written: Distribution | None
     served: Distribution | None
     training: Distribution | None
+    written_for_training: Distribution | None
     training_set: str
-    written_drift: Drift | None
-    served_drift: Drift | None
+    drifts: list[Drift]
+
+    @property
+    def written_drift(self) -> Drift | None:
+        """The worst comparison of the written values."""
+        return next((drift for drift in self.drifts if drift.source == "written"), None)
+
+    @property
+    def served_drift(self) -> Drift | None:
+        """The worst comparison of the served values."""
+        return next((drift for drift in self.drifts if drift.source == "served"), None)
 
 
 @dataclass(frozen=True)
@@ -108,6 +153,10 @@ class Profile:
         newest_event_time: None without events.
         features: By name.
         expectations: In the order in which they were set.
+        written_since: Where the period begins that written values and expectations are about; None for all puts.
+        record_ages: 101 percentiles of the age of the online records, or of a sample of them. Empty without records.
+        served: For each reader that has sampled reads. It needs the permission `GetRecord`.
+        lost_baselines: The training sets that are baselines, but whose samples the warehouse has lost.
     """
 
     feature_group: str
@@ -115,17 +164,26 @@ class Profile:
     newest_event_time: dt.datetime | None
     features: dict[str, FeatureProfile]
     expectations: list[ExpectationResult]
+    written_since: dt.datetime | None
+    record_ages: list[dt.timedelta]
+    served: list[ServedFreshness]
+    lost_baselines: list[str]
 
     @property
     def drifted(self) -> list[str]:
         """The features of which what is written or served has drifted."""
-        drifts = {name: (it.written_drift, it.served_drift) for name, it in self.features.items()}
-        return [name for name, both in drifts.items() if any(drift and drift.drifted for drift in both)]
+        return [name for name, feature in self.features.items() if any(drift.drifted for drift in feature.drifts)]
+
+    @property
+    def findings(self) -> list[str]:
+        """A sentence for each comparison that has found drift."""
+        found = [(name, it) for name, feature in self.features.items() for it in feature.drifts if it.drifted]
+        return [f"{name}, {it.source}, for {it.service or it.training_set}: {it.sentence}" for name, it in found]
 
     @property
     def passed(self) -> bool:
-        """Whether no feature has drifted and no expectation has failed."""
-        return not self.drifted and all(result.passed is not False for result in self.expectations)
+        """Whether no feature has drifted, no expectation has failed, and no baseline is lost."""
+        return not (self.drifted or self.lost_baselines) and all(it.passed is not False for it in self.expectations)
 
     def __repr__(self) -> str:
         failed = [result.expectation for result in self.expectations if result.passed is False]
@@ -138,6 +196,7 @@ class Profile:
         legend = " ".join(f'<span style="color: {colour}">━ {name}</span>' for name, colour in _COLOURS.items())
         return (
             f"<p><b>{escape(self.feature_group)}</b>: {self.rows:,} events &nbsp; {legend} &nbsp; ≈ estimate</p>"
+            + "".join(f"<p>{escape(finding)}</p>" for finding in self.findings)
             + _table(_HEADER, features)
             + (_table(["expectation", "result", "observed"], rules) if rules else "")
         )
@@ -155,7 +214,15 @@ def _parse(message: wire.FeatureGroupProfile) -> Profile:
     expectations = [ExpectationResult(it.expectation, states.get(it.state), it.observed) for it in message.expectations]
     newest = from_micros(message.newest_event_us) if message.HasField("newest_event_us") else None
     features = {feature.name: _parse_feature(feature) for feature in message.features}
-    return Profile(message.feature_group, message.rows, newest, features, expectations)
+    since = from_micros(message.written_since_us) if message.HasField("written_since_us") else None
+    ages = [dt.timedelta(microseconds=max(0, message.computed_at_us - it)) for it in message.records.percentiles_us]
+    served, lost = list(map(_parse_served, message.served)), list(message.lost_baselines)
+    return Profile(message.feature_group, message.rows, newest, features, expectations, since, ages, served, lost)
+
+
+def _parse_served(it: wire.ServedFreshness) -> ServedFreshness:
+    ages = [dt.timedelta(seconds=seconds) for seconds in it.age_percentiles_seconds]
+    return ServedFreshness(it.feature_service, it.role, it.sampled_reads, it.not_found_share, it.expired_share, ages)
 
 
 def _parse_feature(message: wire.FeatureProfile) -> FeatureProfile:
@@ -166,14 +233,14 @@ def _parse_feature(message: wire.FeatureProfile) -> FeatureProfile:
         parsed = Distribution(*counts, quantiles, frequent, it.omitted_values, it.is_sample, it.is_estimate)
         return parsed if it.sampled_rows else None
 
-    def drift(it: wire.Drift) -> Drift | None:
-        measures = {"psi": it.psi, "distance": it.distance, "null_increase": it.null_increase}
-        known = {name: (measure.value, measure.threshold) for name, measure in measures.items() if measure.threshold}
-        return Drift(it.drifted, known) if known else None
+    def drift(it: wire.Drift) -> Drift:
+        compared = "served" if it.is_served else "written", it.feature_service, it.training_set
+        since = from_micros(it.since_us) if it.drifted else None
+        return Drift(it.drifted, *compared, it.ratio, it.sentence, since, list(it.principals), it.only_nulls)
 
-    written, served, training = map(distribution, (message.written, message.served, message.training))
-    drifts = drift(message.written_drift), drift(message.served_drift)
-    return FeatureProfile(written, served, training, message.training_set, *drifts)
+    sides = message.written, message.served, message.training, message.written_for_training
+    written, served, training, before = map(distribution, sides)
+    return FeatureProfile(written, served, training, before, message.training_set, list(map(drift, message.drifts)))
 
 
 def _table(header: Sequence[str], rows: Sequence[Sequence[str]]) -> str:
@@ -187,16 +254,17 @@ def _cells(feature: FeatureProfile) -> list[str]:
     drifts = (feature.written_drift, feature.served_drift)
     verdicts = [_verdict(drift) if drift else "" for drift in drifts]
     shown = feature.written or feature.served
+    before = _typical(feature.written_for_training if feature.written else feature.training)
     if shown is None:
-        return ["", "", "", _typical(feature.training), *verdicts]
+        return ["", "", "", before, *verdicts]
     nulls = "≈ " * shown.is_sample + f"{shown.null_share:.1%}"
-    return [nulls, _picture(feature), _typical(shown), _typical(feature.training), *verdicts]
+    return [nulls, _picture(feature), _typical(shown), before, *verdicts]
 
 
 def _verdict(drift: Drift) -> str:
     if drift.drifted:
         return "<b>drifted</b>"
-    return "only nulls compared" if list(drift.measures) == ["null_increase"] else "stable"
+    return "only nulls compared" if drift.only_nulls else "stable"
 
 
 def _typical(distribution: Distribution | None) -> str:
@@ -213,7 +281,8 @@ def _number(value: float) -> str:
 
 def _picture(feature: FeatureProfile) -> str:
     """The cumulative distributions: of numbers without the outer 2.5 % at each end, or of the frequent texts."""
-    series = {name: it for name in _COLOURS if (it := getattr(feature, name))}
+    shown = {"written": feature.written, "training": feature.written_for_training, "served": feature.served}
+    series = {name: it for name, it in shown.items() if it}
     numbers = {name: it.quantiles[1:-1] for name, it in series.items() if it.quantiles}
     lines: dict[str, list[tuple[float, float]]] = {}
     if numbers:

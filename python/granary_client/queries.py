@@ -280,6 +280,27 @@ class QueryCalls:
         """Lets a vacuum delete the table versions of a saved training set."""
         return self._connection.run(saved_sets.pin(name, False, timeout))
 
+    def set_baseline(
+        self,
+        service: str | ServiceVersion,
+        training_set: str | None,
+        *,
+        ignore: Iterable[str] = (),
+        timeout: float = BULK_TIMEOUT,
+    ) -> None:
+        """Makes a saved training set the baseline of a version of a feature service, against which drift is measured.
+
+        Args:
+            service: Such as `fraud@1`. The name alone means the current version.
+            training_set: The name of a set with the version's features and at least 100 rows. None removes the baseline.
+            ignore: Features that may drift, such as `users:days_since_signup`.
+
+        Raises:
+            InvalidRequest: If the set has other features, or too few rows.
+        """
+        ignored = [ignore] if isinstance(ignore, str) else list(ignore)
+        self._connection.run(saved_sets.set_baseline(parse_service(service), training_set or "", ignored, timeout))
+
     def delete_training_set(self, name: str, *, timeout: float = BULK_TIMEOUT) -> None:
         """Deletes a saved training set with its labels and its pin. Only its creator and administrators may."""
         self._connection.run(saved_sets.delete(name, timeout))

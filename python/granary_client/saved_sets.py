@@ -12,6 +12,7 @@ from .offline import read_batches
 from .selection import ServiceVersion, outputs_in_order
 from .times import from_millis
 from .wire import query as wire
+from .wire.feature_store import FeatureService
 
 if TYPE_CHECKING:
     import pyarrow
@@ -19,6 +20,7 @@ if TYPE_CHECKING:
 _SERVICE = "/granary.v1.Query/"
 _LIST = Method(_SERVICE + "ListTrainingSets", wire.ListTrainingSetsResponse)
 _REBUILD = Method(_SERVICE + "RebuildTrainingSet", wire.ArrowBatch, streams=(False, True))
+_SET_BASELINE = Method(_SERVICE + "SetBaseline", FeatureService)
 _PIN = Method(_SERVICE + "PinTrainingSet", wire.SavedTrainingSet)
 _DELETE = Method(_SERVICE + "DeleteTrainingSet", wire.SavedTrainingSet, is_repeatable=False)
 
@@ -66,6 +68,14 @@ def listing(timeout: float) -> Call[list[SavedTrainingSet]]:
 def rebuild(name: str, timeout: float) -> Call[pyarrow.Table]:
     """Joins the saved labels to the saved table versions."""
     return Call(_REBUILD, wire.TrainingSetName(name=name), read_batches, timeout)
+
+
+def set_baseline(service: ServiceVersion, name: str, ignore: list[str], timeout: float) -> Call[None]:
+    """Makes a set the baseline of a version of a service. An empty name removes the baseline."""
+    request = wire.SetBaselineRequest(
+        feature_service=service.name, version=service.version, training_set=name, ignored_features=ignore
+    )
+    return Call(_SET_BASELINE, request, lambda _: None, timeout)
 
 
 def pin(name: str, pinned: bool, timeout: float) -> Call[SavedTrainingSet]:

@@ -27,6 +27,7 @@ class FeatureService(ServiceVersion):
         created_at: When this version was created, in UTC.
         sql: The statement that has defined the version, if there is one.
         expressions: The SQL of each computed feature, by name. These features are not among `features`.
+        baseline: The name of the training set against which drift is measured for this version, if one is set.
     """
 
     features: list[ServiceFeature] = field(repr=False)
@@ -37,6 +38,7 @@ class FeatureService(ServiceVersion):
     created_at: dt.datetime = field(repr=False)
     sql: str | None = field(default=None, repr=False)
     expressions: dict[str, str] = field(default_factory=dict, repr=False)
+    baseline: str | None = field(default=None, repr=False)
 
     def _repr_html_(self) -> str:
         facts = {name: getattr(self, name) for name in ("description", "tags", "versions", "created_at")}
@@ -78,6 +80,7 @@ def parse_feature_service(service: wire.FeatureService) -> FeatureService:
         features=[_parse_feature(*column) for column in columns],
         sql=statement.sql or None,
         expressions={feature.name: feature.expression.sql for feature in statement.computed_features},
+        baseline=service.baseline.training_set or None,
         description=service.description,
         versions=list(service.versions),
         current_version=service.current_version,

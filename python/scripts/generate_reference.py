@@ -41,6 +41,7 @@ CLASSES = [
     granary.FeatureProfile,
     granary.Distribution,
     granary.Drift,
+    granary.ServedFreshness,
     granary.ExpectationResult,
     granary.ServiceVersion,
     granary.FeatureService,

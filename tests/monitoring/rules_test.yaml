@@ -267,3 +267,21 @@ tests:
         values: 200000x70
     promql_expr_test:
       - {expr: 'ALERTS{alertname=~"GranaryBackup.*"}', eval_time: 70m, exp_samples: []}
+
+  - name: a feature drifts for ten minutes and then for an hour, and a baseline is lost
+    interval: 1m
+    input_series:
+      - series: granary_data_quality_service_findings{job="granary", feature_group="users", feature_service="fraud@1"}
+        values: 1x10 0x9 1x60 0
+      - series: granary_data_quality_findings{job="granary", feature_group="users", kind="lost_baseline"}
+        values: 0x20 1x60
+    promql_expr_test:
+      - expr: &FeaturesDrifted count(ALERTS{alertname="GranaryFeaturesDrifted", alertstate="firing"})
+        eval_time: 10m
+        exp_samples: []
+      - {expr: *FeaturesDrifted, eval_time: 40m, exp_samples: [{value: 1}]}
+      - {expr: *FeaturesDrifted, eval_time: 83m, exp_samples: []}
+      - expr: &DriftNotChecked count(ALERTS{alertname="GranaryDriftNotChecked", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+      - {expr: *DriftNotChecked, eval_time: 55m, exp_samples: [{value: 1}]}

@@ -151,7 +151,7 @@ pub fn metrics_response(extensions: &Extensions, registry: &Registry) -> Respons
     let (mut families, mut text) = (registry.gather(), Vec::new());
     if let Ok(caller) = Caller::of(extensions) {
         families.iter_mut().for_each(|family| family.mut_metric().retain(|series| may_see(&caller, series)));
-        for family in families.iter_mut().filter(|family| family.name() == "granary_data_quality_findings") {
+        for family in families.iter_mut().filter(|family| family.name().starts_with("granary_data_quality_")) {
             family.mut_metric().retain(|series| !counts_hidden_features(&caller, series));
         }
         families.retain(|family| !family.get_metric().is_empty());

@@ -17,6 +17,7 @@ mod key_states;
 mod membership;
 pub mod offline;
 mod policies;
+mod propose;
 mod quotas;
 mod recovery;
 mod reports;
@@ -38,6 +39,7 @@ pub use membership::{
 };
 pub use offline::{OfflineDefaults, resolve_offline};
 pub use policies::{POLICY_BYTES_MAX, Policies};
+pub use propose::propose;
 pub use quotas::Quotas;
 pub use recovery::bypasses_kms_key;
 pub use reports::{fetch_reports, newest_reports};

@@ -28,7 +28,7 @@ pub struct FeatureService {
     pub tags: BTreeMap<String, String>,
 }
 
-/// One version of a feature service's list. It never changes.
+/// One version of a feature service's list. Only its baseline can change.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ServiceVersion {
     /// 1 for the first version, then one more for each.
@@ -39,6 +39,8 @@ pub struct ServiceVersion {
     pub selections: Vec<ServiceSelection>,
     /// The request inputs and the computed features, if a statement has defined the version.
     pub statement: Option<Arc<v1::ServiceStatement>>,
+    /// What drift is measured against.
+    pub baseline: Option<Arc<v1::Baseline>>,
 }
 
 /// Features of one group.
@@ -84,6 +86,12 @@ impl FeatureService {
         })
     }
 
+    /// A number other than 0 for a selection of a version. Nodes keep their samples of served records by that number.
+    pub fn reader_id(&self, version: &ServiceVersion, selection: usize) -> u32 {
+        let seed = version.created_at_ms ^ (u64::from(version.version) << 42) ^ (selection as u64).reverse_bits();
+        (xxhash_rust::xxh3::xxh3_64_with_seed(self.name.as_bytes(), seed) as u32).max(1)
+    }
+
     /// Describes the service for users, at one of its versions. `group_of` finds its groups.
     pub(crate) fn describe<'a>(
         &self,
@@ -98,6 +106,7 @@ impl FeatureService {
             current_version: self.current,
             tags: self.tags.clone().into_iter().collect(),
             statement: version.statement.as_deref().cloned(),
+            baseline: version.baseline.as_deref().cloned(),
             created_at_ms: self.created_at_ms,
             version_created_at_ms: version.created_at_ms,
             versions: self.versions.iter().map(|version| version.version).collect(),
@@ -118,6 +127,7 @@ impl FeatureService {
             created_at_ms: version.created_at_ms,
             selections: version.selections.iter().map(selection_to_wire).collect(),
             statement: version.statement.as_deref().cloned(),
+            baseline: version.baseline.as_deref().cloned(),
         };
         ServiceInfo {
             name: self.name.clone(),
@@ -201,7 +211,13 @@ fn version_from_wire(wire: &WireVersion) -> Result<ServiceVersion, Error> {
     };
     let selections = wire.selections.iter().map(selection_from_wire).collect::<Result<_, Error>>()?;
     let statement = wire.statement.clone().map(Arc::new);
-    Ok(ServiceVersion { version: wire.version, created_at_ms: wire.created_at_ms, selections, statement })
+    Ok(ServiceVersion {
+        version: wire.version,
+        created_at_ms: wire.created_at_ms,
+        selections,
+        statement,
+        baseline: wire.baseline.clone().map(Arc::new),
+    })
 }
 
 /// The error for a feature service that does not exist, which names some that do.

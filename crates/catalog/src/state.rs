@@ -141,6 +141,7 @@ impl CatalogState {
             Command::UpdateTags(update) => self.update_tags(update).map(|group| group_of(&group)),
             Command::CreateFeatureService(create) => self.create_service(create).map(Outcome::FeatureService),
             Command::UpdateFeatureService(update) => self.update_service(update).map(Outcome::FeatureService),
+            Command::SetBaseline(set) => self.set_baseline(set).map(Outcome::FeatureService),
             Command::DeleteFeatureService(delete) => self.delete_service(delete).map(|()| Outcome::Done(true)),
             Command::Define(define) => self.define(define).map(|()| Outcome::Done(true)),
             Command::Batch(batch) => self.apply_batch(index, batch)?.map(|()| Outcome::Done(true)),

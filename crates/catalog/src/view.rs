@@ -273,6 +273,11 @@ impl CatalogView {
         self.by_id.get(&id)
     }
 
+    /// The group whose table has the history of a group: the source of a window view, and otherwise the group itself.
+    pub fn table_of(&self, id: FeatureGroupId) -> Option<&Arc<FeatureGroup>> {
+        self.group_by_id(self.group_by_id(id)?.view.as_ref().map_or(id, |view| view.source))
+    }
+
     /// The feature groups that are not deleted, sorted by name. Of each view, only the current version.
     pub fn groups(&self) -> impl ExactSizeIterator<Item = &Arc<FeatureGroup>> {
         self.listed.iter()

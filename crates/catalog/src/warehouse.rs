@@ -1,21 +1,14 @@
 //! The cluster's warehouse as the catalog has it, and how a process records a change of it.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
 
-use granary_proto::internal::meta_client::MetaClient;
 use granary_proto::internal::meta_command::Command;
-use granary_proto::internal::{self, MetaCommand, OfflineOnlyRows, ProposeRequest, SetWarehouse, meta_reply};
+use granary_proto::internal::{self, OfflineOnlyRows, SetWarehouse, meta_reply};
 use granary_runtime::Runtime;
 use granary_types::{Error, ErrorKind, FeatureGroupId, TableWitness};
-use tokio::time::timeout;
-use tonic::Code;
 use tonic::client::GrpcService;
 use tonic::codegen::{Body, Bytes, StdError};
 
-const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
-const RETRY_INTERVAL: Duration = Duration::from_millis(100);
-const TIMEOUT: Duration = Duration::from_secs(20);
 /// The most [`OfflineOnlyRows`] of one group.
 const OFFLINE_ONLY_ENTRIES_MAX: usize = 16;
 
@@ -138,32 +131,10 @@ where
     T: GrpcService<tonic::body::Body, Error: Into<StdError>> + Clone,
     T::ResponseBody: Body<Data = Bytes, Error: Into<StdError> + Send> + Send + 'static,
 {
-    let request = ProposeRequest { command: Some(MetaCommand { command: Some(Command::SetWarehouse(change)) }) };
-    let (deadline, mut last_error) = (runtime.instant() + TIMEOUT, "no answer".to_owned());
-    for node in nodes.iter().cycle() {
-        match timeout(ATTEMPT_TIMEOUT, MetaClient::new(node.clone()).propose(request.clone())).await {
-            Ok(Ok(response)) => {
-                return match response.into_inner().reply.and_then(|reply| reply.result) {
-                    Some(meta_reply::Result::Error(error)) => Err(Error::new(ErrorKind::InUse, error.message)),
-                    _ => Ok(()),
-                };
-            }
-            Ok(Err(status)) if matches!(status.code(), Code::PermissionDenied | Code::Unauthenticated) => {
-                let message = format!(
-                    "changing the warehouse needs the credentials of Granary's processes: {}",
-                    status.message()
-                );
-                return Err(Error::new(ErrorKind::Forbidden, message));
-            }
-            Ok(Err(status)) => status.message().clone_into(&mut last_error),
-            Err(_) => {}
-        }
-        if runtime.instant() >= deadline {
-            break;
-        }
-        runtime.sleep(RETRY_INTERVAL).await;
+    match crate::propose(runtime, nodes, "the warehouse", Command::SetWarehouse(change)).await? {
+        Some(meta_reply::Result::Error(error)) => Err(Error::new(ErrorKind::InUse, error.message)),
+        _ => Ok(()),
     }
-    Err(Error::new(ErrorKind::Unknown, format!("the warehouse may not be recorded in the catalog: {last_error}")))
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Keeps the statistics and profiles of all feature groups up to date, and exports drift and expectations as metrics.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,11 +47,12 @@ struct GroupState {
     fingerprint: u64,
     /// The fingerprint of the table when its load history was last read.
     loads_fingerprint: u64,
-    /// Only with the expectations.
+    /// Without the features.
     profile: FeatureGroupProfile,
     /// The feature, the source and the value of each series of drift.
     drift: Vec<([String; 2], f64)>,
     drifted_features: usize,
+    drifted_by_service: BTreeMap<String, usize>,
     is_failing: bool,
 }
 
@@ -118,6 +119,7 @@ impl StatisticsCollector {
             (_, Ok(None)) => {}
             (_, Ok(Some(profile))) => {
                 (state.drift, state.drifted_features) = (drift_series(&profile), profile.drifted_count());
+                state.drifted_by_service = drifted_by_service(&profile);
                 state.profile = FeatureGroupProfile { features: Vec::new(), ..profile };
             }
             (was_failing, Err(error)) => {
@@ -135,17 +137,33 @@ impl StatisticsCollector {
 
     /// Replaces all series.
     fn export(&mut self, catalog: &CatalogView) {
-        self.metrics.drift.reset();
-        self.metrics.failed_expectations.reset();
-        self.metrics.findings.reset();
+        let StatisticsMetrics {
+            drift,
+            failed_expectations,
+            findings,
+            service_findings,
+            record_age,
+            served_age,
+            served_missing,
+            ..
+        } = &self.metrics;
+        for gauges in [drift, failed_expectations, findings, service_findings, record_age, served_age, served_missing] {
+            gauges.reset();
+        }
         for group in catalog.groups_with_versions() {
-            let Some(GroupState { profile, drift, drifted_features, .. }) = self.groups.get_mut(&group.id) else {
+            let Some(GroupState { profile, drift, drifted_features, drifted_by_service, is_failing, .. }) =
+                self.groups.get_mut(&group.id)
+            else {
                 continue;
             };
             let name = group.short_reference();
             for ([feature, source], ratio) in &*drift {
                 self.metrics.drift.with_label_values(&[&name, feature, source]).set(*ratio);
             }
+            for (service, count) in &*drifted_by_service {
+                service_findings.with_label_values(&[&name, service]).set(*count as f64);
+            }
+            export_ages(&self.metrics, &name, profile, self.runtime.now_micros());
             judge_freshness(group, profile, self.runtime.now_micros());
             for result in profile.expectations.iter().filter(|result| result.state() != ExpectationState::Unknown) {
                 let Some(rule) = group.expectations.list.iter().find(|it| it.text == result.expectation) else {
@@ -155,18 +173,52 @@ impl StatisticsCollector {
                 let series = self.metrics.failed_expectations.with_label_values(&[&name, feature, &rule.text]);
                 series.set((result.state() == ExpectationState::Failed).into());
             }
-            for (kind, count) in [("drift", *drifted_features), ("expectation", profile.failed_count())] {
+            for (kind, count) in [
+                ("drift", *drifted_features),
+                ("expectation", profile.failed_count()),
+                ("lost_baseline", profile.lost_baselines.len()),
+                ("failed_update", usize::from(*is_failing)),
+            ] {
                 self.metrics.findings.with_label_values(&[&name, kind]).set(count as f64);
             }
         }
     }
 }
 
+fn export_ages(metrics: &StatisticsMetrics, group: &str, profile: &FeatureGroupProfile, now_us: i64) {
+    for (percent, label) in [(50, "50"), (95, "95")] {
+        if let Some(age) = profile.records.as_ref().and_then(|records| records.age_seconds(percent, now_us)) {
+            metrics.record_age.with_label_values(&[group, label]).set(age as f64);
+        }
+        for served in &profile.served {
+            if let Some(age) = served.age_percentiles_seconds.get(percent) {
+                metrics.served_age.with_label_values(&[group, &served.reader(), label]).set(*age as f64);
+            }
+        }
+    }
+    for served in &profile.served {
+        metrics
+            .served_missing
+            .with_label_values(&[group, &served.reader()])
+            .set(served.not_found_share + served.expired_share);
+    }
+}
+
+fn drifted_by_service(profile: &FeatureGroupProfile) -> BTreeMap<String, usize> {
+    let mut features = BTreeMap::<_, BTreeSet<_>>::new();
+    for feature in &profile.features {
+        for drift in &feature.drifts {
+            features.entry(&drift.feature_service).or_default().extend(drift.drifted.then_some(&feature.name));
+        }
+    }
+    features.into_iter().map(|(service, features)| (service.clone(), features.len())).collect()
+}
+
 fn drift_series(profile: &FeatureGroupProfile) -> Vec<([String; 2], f64)> {
     let mut series = Vec::new();
     for feature in &profile.features {
-        for (source, drift) in feature.comparisons() {
-            series.push(([feature.name.as_str(), source].map(str::to_owned), drift.ratio()));
+        for drift in feature.worst_drifts().into_iter().flatten() {
+            series.push(([feature.name.as_str(), drift.source()].map(str::to_owned), drift.ratio));
         }
     }
     series.sort_by(|one, other| other.1.total_cmp(&one.1));

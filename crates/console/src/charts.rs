@@ -148,10 +148,15 @@ fn share_of(distribution: &Distribution, name: &str) -> f64 {
 
 /// A histogram for a row of a table.
 pub(crate) fn small_histogram(feature: &FeatureProfile) -> Markup {
-    let numbers = Histograms::of_numbers(series(feature).filter(|(name, _)| *name != "served"), 16);
-    let Some(mut histograms) = numbers.or_else(|| Histograms::of_categories(feature)) else { return html! {} };
-    histograms.series.retain(|(name, _)| *name != "served");
+    let feature = &written_then_and_now(feature);
+    let numbers = Histograms::of_numbers(series(feature), 16);
+    let Some(histograms) = numbers.or_else(|| Histograms::of_categories(feature)) else { return html! {} };
     html! { svg.small width="122" height="28" role="img" aria-label={ "Histogram of " (feature.name) } { (histograms.draw(SMALL)) } }
+}
+
+/// A profile whose only series are the written values, and the puts behind the training set.
+pub(crate) fn written_then_and_now(feature: &FeatureProfile) -> FeatureProfile {
+    FeatureProfile { served: None, training: feature.written_for_training.clone(), ..feature.clone() }
 }
 
 /// The distributions of a feature: a histogram of numbers, or a table of frequent texts. `None` if neither is known.

@@ -15,6 +15,7 @@ mod graph_layout;
 mod layout;
 mod lineage_picture;
 mod pages;
+mod profile_text;
 mod profiles;
 mod session;
 mod token_seal;
@@ -38,6 +39,7 @@ use granary_types::{Error, ErrorKind};
 
 pub use format::{ESTIMATE_LEGEND, null_share, typical_values};
 pub use pages::cluster::{ClusterReport, NodeSummary};
+pub use profile_text::{AGE_COLUMNS, age_rows, period};
 
 use layout::Page;
 use profiles::Profiles;

@@ -7,6 +7,7 @@ pub(crate) mod group;
 pub(crate) mod groups;
 pub(crate) mod jobs;
 pub(crate) mod lineage;
+mod monitoring;
 pub(crate) mod record;
 pub(crate) mod runs;
 pub(crate) mod services;
@@ -88,9 +89,9 @@ fn drift_badge(feature: &FeatureProfile, drift: Option<&Drift>) -> Markup {
     match drift {
         Some(drift) => {
             let verdict = drift.verdict();
-            html! { span.badge.good[verdict == "stable"].bad[drift.drifted] title=(drift.summary()) { (verdict) } }
+            html! { span.badge.good[verdict == "stable"].bad[drift.drifted] { (verdict) } }
         }
-        None if feature.training.is_some() => html! { span.nowrap { (muted("too few rows")) } },
+        None if !feature.training_set.is_empty() => html! { span.nowrap { (muted("not compared")) } },
         None => html! {},
     }
 }

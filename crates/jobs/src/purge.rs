@@ -291,7 +291,7 @@ impl Context {
         let store = StatisticsStore::new(&self.warehouse, group)?;
         Ok(match group.status {
             FeatureGroupStatus::Created => {
-                store.erase_from_baselines(group.record_identifier_feature().kind, records).await
+                store.erase_from_samples(group.record_identifier_feature().kind, records).await
             }
             FeatureGroupStatus::Deleted | FeatureGroupStatus::Dropping => store.delete_all().await,
         }?)

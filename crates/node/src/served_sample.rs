@@ -1,6 +1,6 @@
 //! A sample of the records that this node has served, by which their distribution is compared with that of training.
 //!
-//! It is only in memory. Each feature group keeps its latest sampled reads.
+//! It is only in memory. Each reader of a feature group keeps its latest sampled reads.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -9,15 +9,18 @@ use bytes::Bytes;
 use granary_proto::internal::row_result::Status as RowStatus;
 use granary_proto::internal::served_sample_server::ServedSample;
 use granary_proto::internal::{ReadServedSampleRequest, ReadServedSampleResponse, RecordKey, RowResult, ServedRecord};
+use granary_row::RowView;
 use granary_types::EventTime;
 use granary_types::ttl::is_fresh;
 use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
-/// The most records of one group.
+/// The most records of one reader of a group.
 const RECORDS_MAX: usize = 2_000;
 /// The most bytes of all groups.
 const BYTES_MAX: usize = 16 << 20;
+/// A reader is forgotten after a day without reads.
+const IDLE_US_MAX: i64 = 86_400_000_000;
 
 /// The sampled reads of a node.
 #[derive(Debug)]
@@ -30,9 +33,17 @@ pub(crate) struct ServedRecords {
 
 #[derive(Debug, Default)]
 struct Groups {
-    /// The bytes and the records of each group, the oldest first.
-    by_id: BTreeMap<u32, (usize, VecDeque<ServedRecord>)>,
+    /// By group and reader. None is empty.
+    samples: BTreeMap<(u32, u32), Sample>,
     bytes: usize,
+}
+
+#[derive(Debug, Default)]
+struct Sample {
+    /// The oldest first.
+    records: VecDeque<ServedRecord>,
+    bytes: usize,
+    dropped_until_us: Option<i64>,
 }
 
 impl ServedRecords {
@@ -45,63 +56,97 @@ impl ServedRecords {
         if self.percent == 0 {
             return Vec::new();
         }
-        let first = self.keys_read.fetch_add(keys.len() as u64, Ordering::Relaxed);
+        let reads = |key: &RecordKey| 1 + key.repeats as usize;
+        let first = self.keys_read.fetch_add(keys.iter().map(reads).sum::<usize>() as u64, Ordering::Relaxed);
         // Not every hundredth key, which would always be the same one of a repeated batch. Multiples of the golden
         // ratio are spread evenly, also among the numbers of any arithmetic sequence.
         let is_chosen = |number: u64| number.wrapping_mul(0x9E37_79B9_7F4A_7C15) / (u64::MAX / 100 + 1) < self.percent;
         (first..)
-            .zip(keys)
+            .zip(keys.iter().flat_map(|key| std::iter::repeat_n(key, reads(key))))
             .filter(|(number, key)| is_chosen(*number) && !key.is_view)
             .map(|(_, key)| key.clone())
             .collect()
     }
 
-    /// Adds the result of reading a whole record. If the sample is too large, the largest group loses its oldest records.
+    /// Adds the result of reading a whole record. If the sample is too large, the largest reader loses its oldest records.
     pub(crate) fn add(&self, key: &RecordKey, found: &RowResult, read_at_us: i64) {
         if !matches!(found.status(), RowStatus::Found | RowStatus::NotFound) {
             return;
         }
-        let look_back = Some(key.look_back_seconds).filter(|seconds| *seconds > 0);
-        let is_recent = EventTime::from_parts(found.event_seconds, found.event_nanos)
-            .is_ok_and(|time| is_fresh(time, None, look_back, i128::from(read_at_us) * 1_000));
-        let row: &[u8] = if is_recent { &found.row } else { &[] };
+        let is_expired = found.expired || (found.status() == RowStatus::Found && !is_served(key, found, read_at_us));
+        let row: &[u8] = if is_expired { &[] } else { &found.row };
         // Copies, because both are parts of larger buffers.
         let (record, row) = (Bytes::copy_from_slice(&key.record), Bytes::copy_from_slice(row));
-        let served = ServedRecord { record, row, event_seconds: found.event_seconds, read_at_us };
-        let mut groups = self.groups.lock();
+        let served = ServedRecord {
+            record,
+            row,
+            event_seconds: found.event_seconds,
+            read_at_us,
+            reader: key.reader,
+            is_expired,
+        };
+        let (mut groups, id) = (self.groups.lock(), (key.feature_group, key.reader));
         groups.bytes += bytes_of(&served);
-        let (bytes, records) = groups.by_id.entry(key.feature_group).or_default();
-        *bytes += bytes_of(&served);
-        records.push_back(served);
-        if records.len() > RECORDS_MAX {
-            groups.remove_oldest(key.feature_group);
+        let sample = groups.samples.entry(id).or_default();
+        sample.bytes += bytes_of(&served);
+        sample.records.push_back(served);
+        if sample.records.len() > RECORDS_MAX {
+            groups.remove_oldest(id);
         }
         while groups.bytes > BYTES_MAX {
-            let largest = groups.by_id.iter().max_by_key(|(_, (bytes, _))| *bytes).map_or(0, |(id, _)| *id);
+            let largest = groups.samples.iter().max_by_key(|(_, sample)| sample.bytes).map_or(id, |(id, _)| *id);
             groups.remove_oldest(largest);
         }
     }
 
     /// Forgets the records of a feature group.
     pub(crate) fn forget(&self, id: u32) {
-        let mut groups = self.groups.lock();
-        groups.bytes -= groups.by_id.remove(&id).map_or(0, |(bytes, _)| bytes);
+        self.groups.lock().remove_samples(id, |_| true);
     }
 
-    fn of_group(&self, id: u32) -> Vec<ServedRecord> {
-        self.groups.lock().by_id.get(&id).map(|(_, records)| records.iter().cloned().collect()).unwrap_or_default()
+    fn of_group(&self, id: u32) -> ReadServedSampleResponse {
+        let (mut groups, mut response) = (self.groups.lock(), ReadServedSampleResponse::default());
+        let newest_us = groups.samples.values().map(Sample::last_read_us).max().unwrap_or(0);
+        groups.remove_samples(id, |sample| sample.last_read_us() < newest_us - IDLE_US_MAX);
+        for ((_, reader), sample) in groups.samples.range((id, 0)..=(id, u32::MAX)) {
+            response.records.extend(sample.records.iter().cloned());
+            response.dropped_until_us.extend(sample.dropped_until_us.map(|time_us| (*reader, time_us)));
+        }
+        response
+    }
+}
+
+impl Sample {
+    fn last_read_us(&self) -> i64 {
+        self.records.back().map_or(0, |served| served.read_at_us)
     }
 }
 
 impl Groups {
-    fn remove_oldest(&mut self, id: u32) {
-        let Some((bytes, records)) = self.by_id.get_mut(&id) else { return };
-        let freed = records.pop_front().as_ref().map_or(0, bytes_of);
-        (*bytes, self.bytes) = (*bytes - freed, self.bytes - freed);
-        if records.len() < records.capacity() / 4 {
+    fn remove_samples(&mut self, group: u32, is_removed: impl Fn(&Sample) -> bool) {
+        let removed = self.samples.extract_if((group, 0)..=(group, u32::MAX), |_, sample| is_removed(sample));
+        self.bytes -= removed.map(|(_, sample)| sample.bytes).sum::<usize>();
+    }
+
+    fn remove_oldest(&mut self, id: (u32, u32)) {
+        let Some(Sample { records, bytes, dropped_until_us }) = self.samples.get_mut(&id) else { return };
+        let oldest = records.pop_front().expect("no sample is empty");
+        (*bytes, self.bytes) = (*bytes - bytes_of(&oldest), self.bytes - bytes_of(&oldest));
+        *dropped_until_us = Some(oldest.read_at_us);
+        if records.is_empty() {
+            self.samples.remove(&id);
+        } else if records.len() < records.capacity() / 4 {
             records.shrink_to_fit();
         }
     }
+}
+
+/// Whether the router passes a row on, as far as this node's clock can tell.
+fn is_served(key: &RecordKey, found: &RowResult, read_at_us: i64) -> bool {
+    let Ok(time) = EventTime::from_parts(found.event_seconds, found.event_nanos) else { return false };
+    let limits =
+        RowView::ttl_seconds_of(&found.row).into_iter().chain(Some(key.look_back_seconds).filter(|it| *it > 0));
+    is_fresh(time, None, limits.min(), i128::from(read_at_us) * 1_000)
 }
 
 fn bytes_of(served: &ServedRecord) -> usize {
@@ -114,7 +159,7 @@ impl ServedSample for ServedRecords {
         &self,
         request: Request<ReadServedSampleRequest>,
     ) -> Result<Response<ReadServedSampleResponse>, Status> {
-        Ok(Response::new(ReadServedSampleResponse { records: self.of_group(request.get_ref().feature_group) }))
+        Ok(Response::new(self.of_group(request.get_ref().feature_group)))
     }
 
     async fn forget_served_sample(
@@ -137,6 +182,7 @@ mod tests {
         (0..10_000).flat_map(|_| sample.choose(&keys)).for_each(|key| chosen[key.slot as usize] += 1);
         assert!(chosen.iter().all(|count| (90..=110).contains(count)), "{chosen:?}");
         assert_eq!([0, 100].map(|percent| ServedRecords::new(percent).choose(&keys).len()), [0, 100]);
+        assert_eq!(ServedRecords::new(100).choose(&[RecordKey { repeats: 6, ..RecordKey::default() }]).len(), 7);
     }
 
     #[test]
@@ -144,7 +190,7 @@ mod tests {
         let (sample, key) = (ServedRecords::new(1), RecordKey { look_back_seconds: 60, ..RecordKey::default() });
         let found = RowResult { row: vec![1].into(), event_seconds: 100, ..RowResult::default() };
         [160_000_000, 160_000_001].into_iter().for_each(|read_at_us| sample.add(&key, &found, read_at_us));
-        assert_eq!(sample.of_group(0).iter().map(|served| served.row.len()).collect::<Vec<_>>(), [1, 0]);
+        assert_eq!(sample.of_group(0).records.iter().map(|served| served.row.len()).collect::<Vec<_>>(), [1, 0]);
     }
 
     #[test]
@@ -155,7 +201,7 @@ mod tests {
             let found = RowResult { row: vec![0; len].into(), ..RowResult::default() };
             (0..count).for_each(|time| sample.add(&key, &found, time));
         }
-        assert_eq!((sample.of_group(1).len(), sample.of_group(1)[0].read_at_us), (RECORDS_MAX, 500));
-        assert!((50..56).contains(&sample.of_group(2).len()));
+        assert_eq!((sample.of_group(1).records.len(), sample.of_group(1).dropped_until_us[&0]), (RECORDS_MAX, 499));
+        assert!((50..56).contains(&sample.of_group(2).records.len()));
     }
 }

@@ -1,47 +1,60 @@
 //! Methods of the messages of a profile, which the command line, the console and the metrics share.
 
-use crate::v1::{Drift, DriftMeasure, ExpectationState, FeatureGroupProfile, FeatureProfile};
+use crate::v1::{Drift, ExpectationState, FeatureGroupProfile, FeatureProfile, RecordTimes, ServedFreshness};
 
 impl Drift {
-    /// The measure that is furthest above its threshold, or nearest to it, with its name.
-    pub fn worst(&self) -> Option<(&'static str, DriftMeasure)> {
-        let all = [("PSI", self.psi), ("distance", self.distance), ("increase of nulls", self.null_increase)];
-        let known = all.into_iter().filter_map(|(name, measure)| Some((name, measure?)));
-        known.max_by(|(_, one), (_, other)| (one.value / one.threshold).total_cmp(&(other.value / other.threshold)))
-    }
-
-    /// `drifted`, `stable`, or what is known if the values themselves could not be compared.
+    /// `drifted`, `stable`, or what is known if the values themselves are not compared.
     pub fn verdict(&self) -> &'static str {
-        match (self.drifted, self.psi.or(self.distance)) {
+        match (self.drifted, self.only_nulls) {
             (true, _) => "drifted",
-            (false, Some(_)) => "stable",
-            (false, None) => "only nulls compared",
+            (false, false) => "stable",
+            (false, true) => "only nulls compared",
         }
     }
 
-    /// The worst measure relative to its threshold. Above 1 the feature has drifted.
-    pub fn ratio(&self) -> f64 {
-        self.worst().map_or(0.0, |(_, measure)| (measure.value / measure.threshold).max(0.0))
+    /// What was compared: `written` or `served`.
+    pub fn source(&self) -> &'static str {
+        if self.is_served { "served" } else { "written" }
     }
 
-    /// The worst measure and its threshold, for people.
-    pub fn summary(&self) -> String {
-        let Some((name, DriftMeasure { value, threshold })) = self.worst() else { return String::new() };
-        let value = if value.abs() < 1e6 { format!("{value:.2}") } else { format!("{value:.1e}") };
-        format!("{name} {value}, threshold {threshold:.2}")
+    /// The feature service whose baseline was compared, or else the training set.
+    pub fn baseline_name(&self) -> &str {
+        if self.feature_service.is_empty() { &self.training_set } else { &self.feature_service }
     }
 }
 
 impl FeatureProfile {
-    /// The comparisons with the training set that were made, each with what was compared: `written` or `served`.
-    pub fn comparisons(&self) -> impl Iterator<Item = (&'static str, &Drift)> {
-        let both = [("written", &self.written_drift), ("served", &self.served_drift)];
-        both.into_iter().filter_map(|(source, drift)| Some((source, drift.as_ref()?)))
+    /// The worst comparison of the written values, and that of the served values.
+    pub fn worst_drifts(&self) -> [Option<&Drift>; 2] {
+        [false, true].map(|is_served| self.drifts.iter().find(|drift| drift.is_served == is_served))
+    }
+
+    /// The comparisons that have found drift.
+    pub fn findings(&self) -> impl Iterator<Item = &Drift> {
+        self.drifts.iter().filter(|drift| drift.drifted)
     }
 
     /// Whether what is written or served has drifted.
     pub fn has_drifted(&self) -> bool {
-        self.comparisons().any(|(_, drift)| drift.drifted)
+        self.findings().next().is_some()
+    }
+}
+
+impl RecordTimes {
+    /// The age that at least so many percent of the records do not exceed.
+    pub fn age_seconds(&self, percent: usize, now_us: i64) -> Option<u64> {
+        Some((now_us.saturating_sub(*self.percentiles_us.get(percent)?) / 1_000_000).max(0).cast_unsigned())
+    }
+}
+
+impl ServedFreshness {
+    /// Who has read, for people.
+    pub fn reader(&self) -> String {
+        match (&*self.feature_service, &*self.role) {
+            ("", _) => "direct reads".to_owned(),
+            (service, "") => service.to_owned(),
+            (service, role) => format!("{service} as {role}"),
+        }
     }
 }
 
@@ -54,5 +67,12 @@ impl FeatureGroupProfile {
     /// The number of expectations that have failed.
     pub fn failed_count(&self) -> usize {
         self.expectations.iter().filter(|result| result.state() == ExpectationState::Failed).count()
+    }
+}
+
+impl ExpectationState {
+    /// The state of an expectation that could be judged.
+    pub fn of(has_passed: bool) -> Self {
+        if has_passed { Self::Passed } else { Self::Failed }
     }
 }

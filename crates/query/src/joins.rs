@@ -44,7 +44,6 @@ use granary_types::{EventTime, FeatureGroup};
 use thiserror::Error as ThisError;
 
 pub(crate) mod arrivals;
-mod baselines;
 mod blocks;
 mod candidates;
 mod composite_keys;
@@ -70,6 +69,7 @@ mod partial;
 mod plan;
 mod request;
 mod result_columns;
+mod samples;
 mod sorted_join;
 mod spill;
 mod spine;
@@ -81,7 +81,6 @@ mod view_source;
 
 use composite_keys::CompositeKey;
 
-pub(crate) use baselines::Baselines;
 pub(crate) use distributed::{PartialJoinRunner, worker};
 pub(crate) use environment::JoinEnvironment;
 pub(crate) use operator::PointInTimeJoinExec;
@@ -89,6 +88,7 @@ pub(crate) use partial::run_partial;
 pub(crate) use plan::JoinPlan;
 pub(crate) use request::{joined_groups, joins_of, statement_of};
 pub(crate) use result_columns::ResultColumns;
+pub(crate) use samples::Samples;
 pub(crate) use spine::{JOINED_BATCH_ROWS, batch_bytes, column_indexes, plain_type};
 pub(crate) use table_function::JoinFunction;
 pub(crate) use view_source::{SeenFiles, ViewTable};

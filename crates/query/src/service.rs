@@ -19,9 +19,10 @@ use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::convert::status_of;
 use granary_proto::v1::query_server::{Query, QueryServer};
 use granary_proto::v1::{
-    FeatureGroupProfile, GetLineageRequest, Lineage, ListTrainingSetsRequest, ListTrainingSetsResponse,
+    FeatureGroupProfile, FeatureService, GetLineageRequest, Lineage, ListTrainingSetsRequest, ListTrainingSetsResponse,
     OfflineStatusRequest, OfflineStatusResponse, PinTrainingSetRequest, PointInTimeJoinRequest, ProfileRequest,
-    SavedTrainingSet, SqlRequest, TrainingSetName, TrainingSetRequest, WaitForOfflineRequest, WaitForOfflineResponse,
+    SavedTrainingSet, SetBaselineRequest, SqlRequest, TrainingSetName, TrainingSetRequest, WaitForOfflineRequest,
+    WaitForOfflineResponse,
 };
 use granary_runtime::trace::{self, Operation, Origin};
 use granary_runtime::{MemoryPressure, Runtime, TaskKind};
@@ -583,6 +584,12 @@ impl Query for GuardedQueryService {
         let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
         let call = move |inner: Arc<Inner>, caller| inner.pin_training_set(caller, request);
         inner.call(Method::Metadata("pin_training_set"), &metadata, caller, call).await
+    }
+
+    async fn set_baseline(&self, request: Request<SetBaselineRequest>) -> Result<Response<FeatureService>, Status> {
+        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
+        let call = move |inner: Arc<Inner>, caller| inner.set_baseline(caller, request);
+        inner.call(Method::Metadata("set_baseline"), &metadata, caller, call).await
     }
 
     async fn delete_training_set(

@@ -243,8 +243,8 @@ pub(crate) struct BatchRead {
     consistency: Consistency,
     /// `None` for an invalid entry, whose keys are not read.
     entries: Vec<Option<GroupProjection>>,
-    /// The look-backs of the entries, if the caller applies some.
-    pub(crate) look_backs_seconds: Vec<Option<u64>>,
+    /// For a read of features, the [`RecordKey::reader`] and the look-back in seconds of each entry.
+    pub(crate) readers: Vec<(u32, u64)>,
     keys: Vec<KeyState>,
     /// The indexes of the keys that have no result yet.
     pending: Vec<usize>,
@@ -262,7 +262,7 @@ impl BatchRead {
         Self {
             consistency,
             entries: Vec::new(),
-            look_backs_seconds: Vec::new(),
+            readers: Vec::new(),
             keys: Vec::new(),
             pending: Vec::new(),
             request_keys_max: router.context.settings.read_request_keys_max.max(1),
@@ -499,12 +499,15 @@ impl BatchRead {
     fn shard_key(&self, routed: &RoutedKey) -> ShardKey {
         let key = &self.keys[routed.index];
         let entry = self.entries[key.entry].as_ref().expect("keys of an invalid entry are not read");
+        let (reader, look_back_seconds) = self.readers.get(key.entry).copied().unwrap_or_default();
         let key = RecordKey {
             slot: u32::from(key.slot.0),
             epoch: routed.epoch.0,
             feature_group: entry.group.id.0,
             record: key.record.clone(),
-            look_back_seconds: self.look_backs_seconds.get(key.entry).copied().flatten().unwrap_or(0),
+            look_back_seconds,
+            reader,
+            repeats: 0,
             is_view: entry.group.view.is_some(),
         };
         ShardKey { shard: routed.shard, key, projection: entry.projection.clone() }

@@ -2,37 +2,40 @@
 //! (`docs/internals/adr/0032-statistics.md`).
 //!
 //! A [`Profiler`] follows the commits of an offline table. It reads the new rows, or a sample if they are many, and
-//! merges them into sketches: one series by hour of event time, and one by write time. It compares the latter, and a
-//! sample of what the nodes have served, with the sketches that training sets have left ([`BaselineSampler`]).
+//! merges them into sketches: one series by hour of event time, and one by write time. It compares samples of the recent puts
+//! and of what the nodes have served with the samples that training sets have left ([`RowSampler`]).
 //!
-//! * `sample`, `numbers`, `sketch`, `drift`, `baseline` and `profile` only compute.
-//! * `scan` reads a table, and `served` the nodes.
+//! * `sample`, `numbers`, `sketch`, `row_sampler`, `comparison` and `profile` only compute.
+//! * `scan` reads a table, `baselines` the catalog, and `served` and `freshness` the nodes.
 //! * `store` keeps the results in the warehouse, and `update` brings them up to date. They can always be computed again
 //!   from the table, so any process may do that, and may be killed meanwhile.
-//! * `baseline_store` keeps the baselines with their samples, from which an erased record can be removed.
+//! * `training_samples` keeps the samples of training sets, from which an erased record can be removed.
 
-mod baseline;
-mod baseline_store;
-mod drift;
+mod baselines;
+mod comparison;
+mod freshness;
 mod hourly;
 mod numbers;
 mod profile;
 mod profiler;
 mod reverts;
+mod row_sampler;
 mod sample;
 mod scan;
 mod served;
 mod sketch;
 mod store;
+mod training_samples;
 mod update;
 
 use granary_runtime::Runtime;
 use granary_types::{ErrorKind, with_causes};
 
-pub use baseline::BaselineSampler;
+pub use freshness::{age_text, judge_freshness};
+pub use granary_drift::ROWS_MIN;
 pub use hourly::{hourly_rows, hourly_schema};
-pub use profile::judge_freshness;
 pub use profiler::{ProfileOptions, Profiler, update_statistics};
+pub use row_sampler::RowSampler;
 pub use sample::observed;
 pub use store::StatisticsStore;
 
@@ -52,9 +55,7 @@ pub enum Error {
     #[error("statistics are damaged: {0}")]
     Damaged(String),
     /// The requested training set has no statistics of the group.
-    #[error(
-        "there is no training set {0:?} with statistics of this feature group, which need SetBaseline when it is saved"
-    )]
+    #[error("there is no training set {0:?} with a sample of this feature group")]
     NoBaseline(String),
     /// A computation panicked.
     #[error("the computation of statistics ended early, which is a bug")]

@@ -1,36 +1,48 @@
-//! Makes the profile of a feature group from its summaries: distributions, drift, and the results of expectations.
+//! Makes the profile of a feature group: distributions, drift, freshness, and the results of expectations. All that a profile says
+//! about written rows is about one period.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
-use granary_proto::internal::{Baseline, BaselineFeature, FeatureSketch, Summary};
+use granary_proto::internal::{FeatureSketch, RowSample, Summary, TrainingSample};
 use granary_proto::v1::{
-    Distribution, Drift, ExpectationResult, ExpectationState, FeatureGroupProfile, FeatureProfile,
+    Distribution, Drift, ExpectationResult, ExpectationState, FeatureGroupProfile, FeatureProfile, RecordTimes,
 };
 use granary_types::expectation::Rule;
 use granary_types::{Feature, FeatureGroup, FeatureOrdinal};
 
-use crate::drift::{SIZE_MIN, Shape, variation_for};
-use crate::numbers::quantiles;
+use crate::Error;
+use crate::baselines::{Baseline, Reader};
+use crate::comparison::Comparison;
+use crate::freshness::{judge_freshness, served_freshness};
 use crate::sample::is_measured;
 use crate::scan::EARLIER;
 use crate::served::ServedSample;
-use crate::sketch::{distribution, merge};
+use crate::sketch::{distribution, merge, new_category_share, sketch};
 use crate::update::Statistics;
-use crate::{Error, HOUR_US};
 
-/// All that a profile is made from.
+/// A profile in the making. Baselines are added one at a time, because their samples are large.
 #[derive(Debug)]
-pub(crate) struct Inputs {
+pub(crate) struct ProfileBuilder {
     pub(crate) group: Arc<FeatureGroup>,
     pub(crate) statistics: Statistics,
-    /// The newest first. Each has the hours of event time that are compared with it if nothing was written after it.
-    pub(crate) baselines: Vec<Baseline>,
-    pub(crate) later_hours: Vec<Vec<Summary>>,
     pub(crate) served: ServedSample,
-    /// Whether the caller has chosen the rows, so that all of them are compared, whenever the baseline was made.
+    pub(crate) readers: Vec<Reader>,
+    /// Where the period begins.
+    pub(crate) since_us: i64,
+    /// Whether the caller has chosen the period, so that all of its rows are compared, whenever a baseline was made.
     pub(crate) is_chosen: bool,
-    pub(crate) now_us: i64,
+    pub(crate) compared: BTreeMap<FeatureOrdinal, Compared>,
+}
+
+/// What the baselines say about a feature.
+#[derive(Debug, Default)]
+pub(crate) struct Compared {
+    drifts: Vec<Drift>,
+    /// The set that is shown, with the feature in its rows and in the puts behind it.
+    shown: Option<(String, [Option<Distribution>; 2])>,
+    /// The oldest set, with the sketch and the number of these puts.
+    oldest: Option<(String, FeatureSketch, u64)>,
 }
 
 /// Some periods, taken together.
@@ -44,43 +56,48 @@ impl Window<'_> {
     fn sketch(&self, feature: FeatureOrdinal) -> Result<FeatureSketch, Error> {
         merge(self.0.iter().filter_map(|period| period.features.get(usize::from(feature.0))))
     }
-
-    /// The length of event time that it spans, whatever a few late events say.
-    fn span_us(&self, group: &FeatureGroup) -> Result<i64, Error> {
-        let hours = quantiles(&self.sketch(group.event_time)?, &[0.05, 0.95])?;
-        let hours = if let [first, last] = hours[..] { (last - first) / 0.9 + 1.0 } else { 1.0 };
-        Ok((hours * HOUR_US as f64) as i64)
-    }
-
-    /// The distribution of a feature, and its drift from a baseline.
-    fn compare(
-        &self,
-        group: &FeatureGroup,
-        feature: &Feature,
-        trained: Option<&BaselineFeature>,
-    ) -> Result<(Option<Distribution>, Option<Drift>), Error> {
-        let sketch = self.sketch(feature.ordinal)?;
-        let distribution = distribution(&sketch, self.puts(), is_measured(group, feature.ordinal))?;
-        let Some(BaselineFeature { sketch: Some(baseline), variations, .. }) = trained else {
-            return Ok((distribution, None));
-        };
-        let usual = variation_for(variations, self.span_us(group)?);
-        Ok((distribution, Shape::of(baseline)?.drift(&Shape::of(&sketch)?, &usual)))
-    }
 }
 
-impl Inputs {
-    pub(crate) fn profile(&self) -> Result<FeatureGroupProfile, Error> {
-        let (group, Statistics { manifest, recent }) = (&self.group, &self.statistics);
+impl ProfileBuilder {
+    pub(crate) fn add_baseline(&mut self, baseline: &Baseline, sample: &TrainingSample) -> Result<(), Error> {
+        let since_us = if self.is_chosen { EARLIER } else { baseline.created_at_us };
+        let comparison = Comparison { group: &self.group, baseline, sample };
+        let mut drifts = BTreeMap::<_, Vec<Drift>>::new();
+        for (feature, drift) in
+            [comparison.written(&self.statistics.sample, since_us), comparison.served(&self.served, &self.readers)]
+                .concat()
+        {
+            drifts.entry(feature).or_default().push(drift);
+        }
+        for feature in self.group.schema.features() {
+            let (compared, mut new) = (
+                self.compared.entry(feature.ordinal).or_default(),
+                drifts.remove(&feature.ordinal).unwrap_or_default(),
+            );
+            name_writers(&mut new);
+            let worst = |drifts: &[Drift]| drifts.iter().map(|drift| drift.ratio).fold(1.0, f64::max);
+            if is_measured(&self.group, feature.ordinal)
+                && (compared.shown.is_none() || worst(&new) > worst(&compared.drifts))
+            {
+                compared.show(sample, feature.ordinal)?;
+            }
+            compared.drifts.extend(new);
+        }
+        Ok(())
+    }
+
+    pub(crate) fn finish(&self, records: Option<RecordTimes>, now_us: i64) -> Result<FeatureGroupProfile, Error> {
+        let (group, Statistics { manifest, recent, .. }) = (&self.group, &self.statistics);
         let served = self.served.summarize(group)?;
         let features = group.schema.features().iter().map(|feature| self.feature(feature, &Window(vec![&served])));
         let expectations = group.expectations.list.iter().enumerate().map(|(index, expectation)| {
             let (state, observed) = self.judge(index, &expectation.rule)?;
             Ok(ExpectationResult { expectation: expectation.text.clone(), state: state.into(), observed })
         });
+        let events: u64 = self.written_since(EARLIER).0.iter().map(|period| period.puts + period.deletes).sum();
         let mut profile = FeatureGroupProfile {
             feature_group: group.name.clone(),
-            computed_at_us: self.now_us,
+            computed_at_us: now_us,
             table_version: manifest.table_version,
             rows: manifest.rows,
             reverted_rows: manifest.reverted_rows,
@@ -90,49 +107,38 @@ impl Inputs {
             features: features.collect::<Result<_, _>>()?,
             expectations: expectations.collect::<Result<_, Error>>()?,
             unreachable_nodes: self.served.unreachable_nodes.clone(),
+            written_since_us: (events < manifest.rows).then_some(self.since_us),
+            lost_baselines: Vec::new(),
+            records,
+            served: self.readers.iter().filter_map(|reader| served_freshness(&self.served, reader)).collect(),
         };
-        judge_freshness(group, &mut profile, self.now_us);
+        judge_freshness(group, &mut profile, now_us);
         Ok(profile)
     }
 
-    /// The recent periods that begin at or after a time.
+    /// The part of the period from a time on.
     fn written_since(&self, time_us: i64) -> Window<'_> {
-        let first = if self.is_chosen { EARLIER + 1 } else { time_us.max(EARLIER + 1) };
-        Window(self.statistics.recent.range(first..).map(|(_, period)| period).collect())
-    }
-
-    /// The index of the newest baseline that has the feature, and what it has of it. One with too few rows for a comparison
-    /// only counts if there is no other.
-    fn trained(&self, feature: FeatureOrdinal) -> Option<(usize, &BaselineFeature)> {
-        let all = self.baselines.iter().enumerate().filter_map(|(index, baseline)| {
-            Some((index, baseline.features.iter().find(|it| it.ordinal == u32::from(feature.0))?))
-        });
-        all.min_by_key(|(_, trained)| trained.rows < SIZE_MIN as u64)
-    }
-
-    /// The rows that are compared with a baseline.
-    fn after_baseline(&self, index: usize) -> Window<'_> {
-        let written = self.written_since(self.baselines[index].created_at_us);
-        if written.puts() > 0 || self.is_chosen { written } else { Window(self.later_hours[index].iter().collect()) }
+        Window(self.statistics.recent.range(time_us.max(self.since_us)..).map(|(_, period)| period).collect())
     }
 
     fn feature(&self, feature: &Feature, served: &Window<'_>) -> Result<FeatureProfile, Error> {
-        let mut profile = FeatureProfile { name: feature.name.clone(), ..FeatureProfile::default() };
-        let trained = self.trained(feature.ordinal);
-        (profile.served, profile.served_drift) = served.compare(&self.group, feature, trained.map(|(_, it)| it))?;
-        profile.served.iter_mut().for_each(|served| (served.is_sample, served.is_estimate) = (true, true));
-        if let Some((index, trained)) = trained {
-            let baseline = &self.baselines[index];
-            profile.training_set.clone_from(&baseline.training_set);
-            profile.training =
-                trained.sketch.as_ref().map(|sketch| distribution(sketch, trained.rows, true)).transpose()?.flatten();
-            (profile.written, profile.written_drift) =
-                self.after_baseline(index).compare(&self.group, feature, Some(trained))?;
-        }
-        if profile.written_drift.is_none() {
-            (profile.written, _) = self.written_since(EARLIER).compare(&self.group, feature, None)?;
-        }
-        Ok(profile)
+        let describe = |rows: &Window<'_>| {
+            distribution(&rows.sketch(feature.ordinal)?, rows.puts(), is_measured(&self.group, feature.ordinal))
+        };
+        let compared = self.compared.get(&feature.ordinal);
+        let (training_set, [training, written_for_training]) =
+            compared.and_then(|it| it.shown.clone()).unwrap_or_default();
+        let mut drifts = compared.map(|it| it.drifts.clone()).unwrap_or_default();
+        drifts.sort_by(|one, other| other.ratio.total_cmp(&one.ratio));
+        Ok(FeatureProfile {
+            name: feature.name.clone(),
+            written: describe(&self.written_since(EARLIER))?,
+            served: describe(served)?.map(|it| Distribution { is_sample: true, is_estimate: true, ..it }),
+            training,
+            written_for_training,
+            training_set,
+            drifts,
+        })
     }
 
     fn judge(&self, index: usize, rule: &Rule) -> Result<(ExpectationState, String), Error> {
@@ -140,13 +146,15 @@ impl Inputs {
         let (puts, violations) =
             (recent.puts(), recent.0.iter().filter_map(|period| period.violations.get(index)).sum::<u64>());
         Ok(match rule {
-            Rule::Freshness(_) => (ExpectationState::Unknown, String::new()),
+            Rule::Freshness(_) | Rule::RecordAge(..) => (ExpectationState::Unknown, String::new()),
             _ if puts == 0 => (ExpectationState::Unknown, "there are no puts to judge".to_owned()),
-            Rule::Value { .. } => (state(violations == 0), format!("violated by {violations} of {puts} puts")),
+            Rule::Value { .. } => {
+                (ExpectationState::of(violations == 0), format!("violated by {violations} of {puts} puts"))
+            }
             Rule::NullShare(_, most) => {
                 let share = violations as f64 / puts as f64;
                 (
-                    state(share <= most + f64::EPSILON),
+                    ExpectationState::of(share <= most + f64::EPSILON),
                     format!("{violations} of {puts} puts have no value ({:.1}%)", 100.0 * share),
                 )
             }
@@ -154,56 +162,64 @@ impl Inputs {
         })
     }
 
-    /// Categories are new if the training set lacks them, or else what was written before the expectations were set or
+    /// Categories are new if the oldest baseline lacks them, or else what was written before the expectations were set or
     /// before the recent periods.
     fn judge_categories(&self, feature: FeatureOrdinal, most: f64) -> Result<(ExpectationState, String), Error> {
-        let (reference, reference_rows, current, name) = match self.trained(feature) {
-            Some((index, trained)) => {
-                let name = format!("training set {}", self.baselines[index].training_set);
-                (trained.sketch.clone().unwrap_or_default(), trained.rows, self.after_baseline(index), name)
-            }
-            None => {
-                let current = self.written_since(self.group.expectations.set_at_ms.cast_signed() * 1_000);
-                let first_us = current.0.first().map_or(i64::MAX, |period| period.start_us);
-                let before = Window(self.statistics.recent.range(..first_us).map(|(_, period)| period).collect());
-                (before.sketch(feature)?, before.puts(), current, "the earlier rows".to_owned())
-            }
-        };
+        let (reference, reference_rows, current, name) =
+            match self.compared.get(&feature).and_then(|it| it.oldest.clone()) {
+                Some((set, sketch, puts)) => {
+                    (sketch, puts, self.written_since(EARLIER), format!("the rows behind training set {set}"))
+                }
+                None => {
+                    let set_at_us = self.group.expectations.set_at_ms.cast_signed() * 1_000;
+                    let current = self.written_since(if self.is_chosen { EARLIER } else { set_at_us });
+                    let first_us = current.0.first().map_or(i64::MAX, |period| period.start_us);
+                    let before = Window(self.statistics.recent.range(..first_us).map(|(_, period)| period).collect());
+                    (before.sketch(feature)?, before.puts(), current, "the earlier rows".to_owned())
+                }
+            };
         let (sketch, mut is_estimate) = (current.sketch(feature)?, false);
         for (sketch, rows) in [(&reference, reference_rows), (&sketch, current.puts())] {
             is_estimate |= distribution(sketch, rows, true)?.is_some_and(|it| it.is_estimate);
         }
-        Ok(match Shape::of(&reference)?.new_category_share(&Shape::of(&sketch)?) {
+        Ok(match new_category_share(&reference, &sketch)? {
             None => (ExpectationState::Unknown, format!("no category is known of {name}")),
             Some(_) if sketch.values == 0 => (ExpectationState::Unknown, format!("no value was written after {name}")),
             Some(share) => {
                 let about = if is_estimate { "about " } else { "" };
-                (state(share <= most), format!("{about}{:.1}% of the values are not in {name}", 100.0 * share))
+                (
+                    ExpectationState::of(share <= most),
+                    format!("{about}{:.1}% of the values are not in {name}", 100.0 * share),
+                )
             }
         })
     }
 }
 
-fn state(has_passed: bool) -> ExpectationState {
-    if has_passed { ExpectationState::Passed } else { ExpectationState::Failed }
+impl Compared {
+    /// Takes the distributions of a training set, if the set has the feature. Of several joins of the group, the first counts.
+    fn show(&mut self, sample: &TrainingSample, feature: FeatureOrdinal) -> Result<(), Error> {
+        let sketch_of = |rows: &RowSample| {
+            let column = rows.ordinals.iter().position(|it| *it == u32::from(feature.0))?;
+            Some(
+                sketch(rows.sampled.iter().filter_map(|row| row.values.get(column)), 1 << rows.level)
+                    .map(|it| (it, rows.rows)),
+            )
+        };
+        let Some((written, puts)) = sample.written.as_ref().and_then(sketch_of).transpose()? else { return Ok(()) };
+        let (joined, labels) = sample.joined.values().find_map(sketch_of).transpose()?.unwrap_or_default();
+        let distributions = [distribution(&joined, labels, true)?, distribution(&written, puts, true)?];
+        self.shown = Some((sample.training_set.clone(), distributions));
+        self.oldest.get_or_insert((sample.training_set.clone(), written, puts));
+        Ok(())
+    }
 }
 
-/// Judges the expectations of freshness in a profile as of `now_us`, which may be long after it was computed.
-pub fn judge_freshness(group: &FeatureGroup, profile: &mut FeatureGroupProfile, now_us: i64) {
-    let age = profile
-        .newest_event_us
-        .map(|newest_us| Duration::from_secs(((now_us - newest_us) / 1_000_000).max(0).cast_unsigned()));
-    for expectation in &group.expectations.list {
-        let Rule::Freshness(most) = expectation.rule else { continue };
-        for result in profile.expectations.iter_mut().filter(|result| result.expectation == expectation.text) {
-            result.set_state(state(age.is_some_and(|age| age <= most)));
-            result.observed = match age {
-                Some(age) => {
-                    let text = humantime::format_duration(age).to_string();
-                    format!("the newest event is {} old", text.split(' ').take(2).collect::<Vec<_>>().join(" "))
-                }
-                None => "there is no event".to_owned(),
-            };
-        }
+/// An online record does not say who wrote it. So drift of served values names the writers of the drifted puts.
+fn name_writers(drifts: &mut [Drift]) {
+    let Some(writers) = drifts.iter().map(|drift| drift.principals.clone()).find(|it| !it.is_empty()) else { return };
+    for drift in drifts.iter_mut().filter(|drift| drift.is_served && drift.drifted) {
+        drift.sentence += &format!("; the puts by {} have drifted too", writers.join(" and "));
+        drift.principals.clone_from(&writers);
     }
 }

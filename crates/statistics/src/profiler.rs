@@ -1,31 +1,31 @@
 //! Updates the statistics of feature groups, and makes their profiles.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use granary_catalog::CatalogView;
 use granary_offline_store::{OfflineTable, Warehouse};
-use granary_proto::internal::{Baseline, Summaries, Summary};
 use granary_proto::v1::FeatureGroupProfile;
 use granary_runtime::Runtime;
 use granary_transport::ChannelPool;
 use granary_types::FeatureGroup;
-use object_store::ObjectMeta;
+use granary_types::expectation::Rule;
+use object_store::path::Path;
 use tokio::sync::watch;
 
-use crate::baseline_store::training_set_of;
-use crate::profile::Inputs;
+use crate::baselines::{Baseline, Reader, baselines, readers};
+use crate::freshness::RecordLister;
+use crate::profile::ProfileBuilder;
+use crate::scan::EARLIER;
 use crate::served::ServedSample;
 use crate::store::StatisticsStore;
 use crate::update::{Statistics, Updater};
-use crate::{DAY_US, Error, compute};
+use crate::{Error, compute};
 
-/// Features are compared with this many of the newest training sets.
-const BASELINES_MAX: usize = 8;
-/// Of the events after a training set's last cut-off, the newest days are taken until they have this many puts.
-const LATER_PUTS_MIN: u64 = 10_000;
-const LATER_DAYS_MAX: usize = 31;
+/// The ages of online records that can change without their table are sampled again after this time.
+const RECORD_AGES_INTERVAL_MS: u64 = 300_000;
 
 /// Makes profiles of the groups in a catalog.
 #[derive(Debug)]
@@ -39,16 +39,19 @@ pub struct Profiler {
 /// What a profile compares. With the defaults, it is stored for [`StatisticsStore::profile`].
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct ProfileOptions {
-    /// By default each feature is compared with the newest training set that has it.
+    /// By default the group is compared with the baselines of all feature services.
     pub training_set: Option<String>,
-    /// In microseconds since the Unix epoch. By default the rows of the 24 hours up to the last write are judged.
+    /// In microseconds since the Unix epoch. See [`granary_proto::v1::ProfileRequest::written_since_us`].
     pub written_since_us: Option<i64>,
 }
 
 /// The inputs of a profile that are cheap to get.
 struct Sources {
     store: StatisticsStore,
-    baselines: Vec<ObjectMeta>,
+    baselines: Vec<Baseline>,
+    readers: Vec<Reader>,
+    /// The objects of the samples of training sets; empty without baselines.
+    samples: BTreeSet<Path>,
     served: ServedSample,
 }
 
@@ -93,10 +96,16 @@ impl Profiler {
     ) -> BoxFuture<'a, Result<Option<FeatureGroupProfile>, Error>> {
         Box::pin(async move {
             let (sources, mut hasher) = (self.sources(group).await?, DefaultHasher::new());
-            let Sources { baselines, served: ServedSample { records, unreachable_nodes }, .. } = &sources;
+            let Sources { baselines, readers, samples, served: ServedSample { records, unreachable_nodes }, .. } =
+                &sources;
             (table.as_ref().map(OfflineTable::version), group.updated_at_ms, unreachable_nodes).hash(&mut hasher);
             (records.len(), records.first().map(|newest| newest.read_at_us)).hash(&mut hasher);
-            baselines.iter().for_each(|object| (&object.location, object.last_modified).hash(&mut hasher));
+            (baselines, readers, samples).hash(&mut hasher);
+            if group.offline.is_none()
+                || group.expectations.list.iter().any(|it| matches!(it.rule, Rule::RecordAge(..)))
+            {
+                (self.runtime.now_millis() / RECORD_AGES_INTERVAL_MS).hash(&mut hasher);
+            }
             if hasher.finish() == *fingerprint && sources.store.has_profile().await? {
                 return Ok(None);
             }
@@ -115,7 +124,9 @@ impl Profiler {
     async fn sources(&self, group: &FeatureGroup) -> Result<Sources, Error> {
         let (store, catalog) = (StatisticsStore::new(&self.warehouse, group)?, Arc::clone(&self.catalog.borrow()));
         let served = ServedSample::collect(&self.runtime, &self.channels, &catalog, group).await;
-        Ok(Sources { baselines: store.list_baselines().await?, store, served })
+        let (baselines, readers) = (baselines(&catalog, group), readers(&catalog, group));
+        let samples = if baselines.is_empty() { BTreeSet::new() } else { store.list_samples().await? };
+        Ok(Sources { store, baselines, readers, samples, served })
     }
 
     async fn profile_of(
@@ -125,39 +136,85 @@ impl Profiler {
         sources: Sources,
         options: ProfileOptions,
     ) -> Result<FeatureGroupProfile, Error> {
-        let Sources { store, baselines: objects, served } = sources;
-        let newest = read_baselines(&store, objects.iter().take(BASELINES_MAX).collect()).await?;
-        let mut baselines = newest.clone();
+        let Sources { store, mut baselines, readers, samples, served } = sources;
+        let baseline_times_us = baselines.iter().map(|baseline| baseline.created_at_us).collect();
         if let Some(name) = &options.training_set {
-            let named = objects.iter().filter(|object| training_set_of(object) == Some(name));
-            baselines = read_baselines(&store, named.collect()).await?;
-            baselines.first().ok_or_else(|| Error::NoBaseline(name.clone()))?;
+            let created_at_us = store.sample(name).await?.ok_or_else(|| Error::NoBaseline(name.clone()))?.created_at_us;
+            baselines = vec![Baseline { training_set: name.clone(), created_at_us, ..Baseline::default() }];
         }
-        let (mut statistics, mut table) = (Statistics::default(), table.map(|table| table.with_group(group)));
-        if let Some(table) = &mut table {
-            statistics = Updater { store: &store, table, baselines: &newest }.update().await?;
-            if let Some(since_us) = options.written_since_us {
-                let updater = Updater { store: &store, table, baselines: &baselines };
-                statistics.recent = updater.written_since(since_us, &statistics).await?;
-            }
-        }
-        let mut later_hours = Vec::new();
-        for baseline in &baselines {
-            later_hours.push(hours_after(&store, &statistics, baseline).await?);
-        }
-        let (is_chosen, now_us) = (options.written_since_us.is_some(), self.runtime.now_micros());
-        let last_erasure = statistics.manifest.last_erasure;
-        let inputs = Inputs { group: Arc::clone(group), statistics, baselines, later_hours, served, is_chosen, now_us };
-        let profile = compute(&self.runtime, move || inputs.profile()).await?;
+        let mut table = table.map(|table| table.with_group(group));
+        let (statistics, since_us) = match &mut table {
+            Some(table) => of_period(Updater { store: &store, table, baseline_times_us }, &baselines, &options).await?,
+            None => Default::default(),
+        };
+        let (is_chosen, last_erasure) = (options.written_since_us.is_some(), statistics.manifest.last_erasure);
+        let builder = ProfileBuilder {
+            group: Arc::clone(group),
+            statistics,
+            served,
+            readers,
+            since_us,
+            is_chosen,
+            compared: BTreeMap::new(),
+        };
+        let profile = self.build(builder, &store, baselines).await?;
         if options == ProfileOptions::default() {
             store.put_profile(profile.clone()).await?;
             // A purge may have ended meanwhile, and this profile may have the values of its record.
-            if is_erased_since(table, last_erasure).await || store.list_baselines().await? != objects {
+            if is_erased_since(table, last_erasure).await
+                || (!samples.is_empty() && store.list_samples().await? != samples)
+            {
                 store.delete_profile().await?;
             }
         }
         Ok(profile)
     }
+
+    async fn build(
+        &self,
+        mut builder: ProfileBuilder,
+        store: &StatisticsStore,
+        baselines: Vec<Baseline>,
+    ) -> Result<FeatureGroupProfile, Error> {
+        let mut lost_baselines = Vec::new();
+        for baseline in baselines {
+            match store.sample(&baseline.training_set).await?.filter(|it| it.created_at_us == baseline.created_at_us) {
+                Some(sample) => {
+                    builder = compute(&self.runtime, move || builder.add_baseline(&baseline, &sample).map(|()| builder))
+                        .await?
+                }
+                None => lost_baselines.push(baseline.training_set),
+            }
+        }
+        lost_baselines.dedup();
+        let catalog = Arc::clone(&self.catalog.borrow());
+        let now_nanos = self.runtime.now_nanos();
+        let records = RecordLister { channels: &self.channels, catalog: &catalog, group: &builder.group, now_nanos }
+            .sample()
+            .await;
+        let now_us = self.runtime.now_micros();
+        compute(&self.runtime, move || Ok(FeatureGroupProfile { lost_baselines, ..builder.finish(records, now_us)? }))
+            .await
+    }
+}
+
+/// Updates the stored statistics, and returns statistics for the period that a profile is about, with the start of that period.
+async fn of_period(
+    mut updater: Updater<'_>,
+    baselines: &[Baseline],
+    options: &ProfileOptions,
+) -> Result<(Statistics, i64), Error> {
+    let mut statistics = updater.update().await?;
+    let horizon_us = statistics.recent.range(EARLIER + 1..).next().map_or(EARLIER + 1, |(start_us, _)| *start_us);
+    let oldest_us = baselines.first().map(|baseline| baseline.created_at_us.max(horizon_us));
+    let has_later_puts =
+        |time_us: &i64| statistics.recent.values().any(|it| it.puts > 0 && it.last_write_us >= *time_us);
+    let since_us = options.written_since_us.or(oldest_us.filter(has_later_puts));
+    if let Some(since_us) = since_us.filter(|_| *options != ProfileOptions::default()) {
+        updater.baseline_times_us = oldest_us.map(|_| since_us).into_iter().collect();
+        updater.read_again(since_us.max(EARLIER + 1), &mut statistics).await?;
+    }
+    Ok((statistics, since_us.unwrap_or(horizon_us).max(EARLIER + 1)))
 }
 
 /// Brings the stored statistics of a table up to its newest version.
@@ -166,9 +223,9 @@ impl Profiler {
 /// [`Error::Table`].
 pub fn update_statistics(store: &StatisticsStore, mut table: OfflineTable) -> BoxFuture<'_, Result<(), Error>> {
     Box::pin(async move {
-        let baselines =
-            read_baselines(store, store.list_baselines().await?.iter().take(BASELINES_MAX).collect()).await?;
-        Updater { store, table: &mut table, baselines: &baselines }.update().await.map(drop)
+        // A manifest that cannot be read is replaced, and the next profile adds the baselines again.
+        let baseline_times_us = store.read_manifest().await.unwrap_or_default().baseline_times_us;
+        Updater { store, table: &mut table, baseline_times_us }.update().await.map(drop)
     })
 }
 
@@ -176,39 +233,4 @@ pub fn update_statistics(store: &StatisticsStore, mut table: OfflineTable) -> Bo
 async fn is_erased_since(table: Option<OfflineTable>, known: u64) -> bool {
     let Some(mut table) = table else { return false };
     table.refresh().await.is_err() || !table.last_erasure().await.is_ok_and(|last| last.unwrap_or(0) == known)
-}
-
-/// Leaves out those that were deleted meanwhile. The newest comes first.
-async fn read_baselines(store: &StatisticsStore, objects: Vec<&ObjectMeta>) -> Result<Vec<Baseline>, Error> {
-    let mut baselines: Vec<Baseline> = Vec::new();
-    for object in objects {
-        match store.read(object.location.clone()).await {
-            Err(Error::Missing(_)) => {}
-            baseline => baselines.push(baseline?),
-        }
-    }
-    baselines.sort_by_key(|baseline| std::cmp::Reverse(baseline.created_at_us));
-    Ok(baselines)
-}
-
-/// The newest hours of event time after a baseline's last cut-off. None if rows were written after the baseline.
-async fn hours_after(
-    store: &StatisticsStore,
-    statistics: &Statistics,
-    baseline: &Baseline,
-) -> Result<Vec<Summary>, Error> {
-    let mut hours: Vec<Summary> = Vec::new();
-    if statistics.recent.range(baseline.created_at_us..).any(|(_, period)| period.puts > 0) {
-        return Ok(hours);
-    }
-    let days = statistics.manifest.days.range(baseline.last_cut_off_us.div_euclid(DAY_US)..).rev();
-    for day in days.take(LATER_DAYS_MAX).map(|(day, _)| *day).collect::<Vec<_>>() {
-        // Another process may have committed these rows, in objects of other names.
-        let summaries: Summaries = store.read_named(|manifest| manifest.days.get(&day)).await?;
-        hours.extend(summaries.periods.into_iter().filter(|hour| hour.start_us > baseline.last_cut_off_us));
-        if hours.iter().map(|hour| hour.puts).sum::<u64>() >= LATER_PUTS_MIN {
-            break;
-        }
-    }
-    Ok(hours)
 }

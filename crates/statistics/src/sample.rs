@@ -2,9 +2,11 @@
 
 use arrow::array::{Array, AsArray};
 use arrow::datatypes::DataType;
+use granary_drift::{Value, character_classes};
 use granary_ingest::columns::scalar_at;
-use granary_proto::internal::SampledValue;
 use granary_proto::internal::sampled_value::Kind;
+use granary_proto::internal::{SampledValue, TextDigest, VectorDigest};
+use granary_row::ValueRef;
 use granary_types::expectation::Observed;
 use granary_types::identifier::canonical_key;
 use granary_types::{FeatureGroup, FeatureOrdinal, FeatureType, Scalar};
@@ -19,24 +21,88 @@ const VALUES_MAX: usize = 1 << 20;
 const ROWS_MIN: usize = 1_000;
 const ROWS_MAX: usize = 50_000;
 
-/// What statistics keep of a feature's value.
+/// What statistics keep of a scalar.
 pub(crate) fn sampled(observed: Observed<'_>) -> SampledValue {
     let kind = match observed {
         Observed::Null => return SampledValue::default(),
         Observed::Integer(number) => Kind::Integer(number),
+        Observed::Number(number) if number.is_nan() => Kind::Number(f64::NAN),
         // The addition makes -0 the same as 0.
-        Observed::Number(number) if number.is_finite() => Kind::Number(number + 0.0),
-        Observed::Number(number) => Kind::Omitted(xxh3_64(number.to_string().as_bytes())),
+        Observed::Number(number) => Kind::Number(number + 0.0),
         Observed::Text(text) if text.len() <= CATEGORY_LEN_MAX => Kind::Text(text.to_owned()),
-        Observed::Text(text) => Kind::Omitted(xxh3_64(text.as_bytes())),
-        Observed::Opaque => Kind::Collection(true),
+        Observed::Text(text) => Kind::LongText(TextDigest {
+            hash: xxh3_64(text.as_bytes()),
+            length: text.len() as u32,
+            classes: character_classes(text),
+        }),
+        Observed::Opaque => Kind::Opaque(true),
     };
     SampledValue { kind: Some(kind) }
 }
 
-/// Of an identifier, only the hash is kept.
-pub(crate) fn sampled_identifier(hash: u64) -> SampledValue {
-    SampledValue { kind: Some(Kind::Identifier(hash)) }
+/// What statistics keep of a value in a column of the offline table.
+pub(crate) fn sampled_at(column: &dyn Array, row: usize) -> SampledValue {
+    match (scalar_at(column, row), column.as_list_opt::<i32>().filter(|lists| lists.is_valid(row))) {
+        (Some(scalar), _) => sampled_scalar(scalar),
+        (None, Some(lists)) => {
+            let elements = lists.value(row);
+            sampled_collection((0..elements.len()).filter_map(|index| scalar_at(&elements, index)))
+        }
+        (None, None) => sampled(observed(column, row)),
+    }
+}
+
+/// The same for a value of an online record.
+pub(crate) fn sampled_online(value: &ValueRef<'_>) -> SampledValue {
+    match value {
+        ValueRef::Packed(packed) if packed.is_collection() => sampled_collection(packed.elements()),
+        value => value.as_scalar().map(sampled_scalar).unwrap_or_default(),
+    }
+}
+
+fn sampled_scalar(scalar: Scalar<'_>) -> SampledValue {
+    match scalar {
+        Scalar::Bytes(bytes) => SampledValue { kind: Some(Kind::Collection(bytes.len() as u32)) },
+        scalar => sampled(scalar.observed()),
+    }
+}
+
+/// Integers in a collection are usually identifiers, whose sizes mean nothing.
+fn sampled_collection<'a>(elements: impl Iterator<Item = Scalar<'a>>) -> SampledValue {
+    let mut count = 0;
+    let number =
+        |element: Scalar<'_>| if let Observed::Number(number) = element.observed() { Some(number) } else { None };
+    let kind = match Value::vector(elements.inspect(|_| count += 1).filter_map(number)) {
+        Value::Vector { length: length @ 1.., norm, directions: [first_direction, second_direction] } => {
+            Kind::Vector(VectorDigest { length, norm, first_direction, second_direction })
+        }
+        _ => Kind::Collection(count),
+    };
+    SampledValue { kind: Some(kind) }
+}
+
+/// Of a key, only a hash and the classes of its characters are kept.
+pub(crate) fn sampled_key(hash: u64, key: Observed<'_>) -> SampledValue {
+    let classes = if let Observed::Text(text) = key { character_classes(text) } else { 0 };
+    SampledValue { kind: Some(Kind::Key(TextDigest { hash, length: 0, classes })) }
+}
+
+/// A sampled value as drift detection takes it.
+pub(crate) fn compared(value: Option<&SampledValue>, is_key: bool) -> Value<'_> {
+    let Some(kind) = value.and_then(|value| value.kind.as_ref()) else { return Value::Null };
+    match kind {
+        Kind::Integer(number) => Value::Integer(*number),
+        Kind::Number(number) => Value::Number(*number),
+        Kind::Text(text) if is_key => Value::Key(character_classes(text)),
+        Kind::Text(text) => Value::Text(text),
+        Kind::LongText(text) if !is_key => Value::LongText { length: text.length, classes: text.classes },
+        Kind::LongText(text) | Kind::Key(text) => Value::Key(text.classes),
+        Kind::Collection(length) => Value::Collection(*length),
+        Kind::Vector(it) => {
+            Value::Vector { length: it.length, norm: it.norm, directions: [it.first_direction, it.second_direction] }
+        }
+        Kind::EventHour(_) | Kind::Opaque(_) => Value::Opaque,
+    }
 }
 
 /// Of an event time, only the hour is kept.
@@ -50,18 +116,9 @@ pub(crate) fn hash_of(value: &SampledValue) -> Option<u64> {
         Kind::Integer(number) => Some(xxh3_64(&number.to_le_bytes())),
         Kind::Number(number) => Some(xxh3_64(&number.to_le_bytes())),
         Kind::Text(text) => Some(xxh3_64(text.as_bytes())),
-        Kind::Omitted(hash) | Kind::Identifier(hash) => Some(*hash),
-        Kind::EventHour(_) | Kind::Collection(_) => None,
+        Kind::LongText(text) | Kind::Key(text) => Some(text.hash),
+        Kind::EventHour(_) | Kind::Collection(_) | Kind::Vector(_) | Kind::Opaque(_) => None,
     }
-}
-
-/// The number of distinct pairs of record and value. A record that repeats its value says nothing new about a
-/// distribution.
-pub(crate) fn distinct_pairs<'a>(rows: impl Iterator<Item = (u64, &'a SampledValue)>) -> u64 {
-    let mut pairs: Vec<u64> = rows.filter_map(|(record, value)| Some(draw(record, hash_of(value)?))).collect();
-    pairs.sort_unstable();
-    pairs.dedup();
-    pairs.len() as u64
 }
 
 /// The value in a row of a feature's column, which has the type that it has in the offline table.

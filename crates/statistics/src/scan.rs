@@ -10,8 +10,10 @@ use std::sync::Arc;
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::TimestampMicrosecondType;
 use futures::TryStreamExt;
-use granary_offline_store::{DataFile, EVENT_TIME, IS_DELETED, OPERATION, OfflineTable, Operation, WRITE_TIME};
-use granary_proto::internal::Summary;
+use granary_offline_store::{
+    DataFile, EVENT_TIME, IS_DELETED, OPERATION, OfflineTable, Operation, PRINCIPAL, WRITE_TIME,
+};
+use granary_proto::internal::{SampledRow, SampledValue, Summary};
 use granary_runtime::Runtime;
 use granary_types::expectation::{Condition, Rule};
 use granary_types::schedule::PERIOD_END;
@@ -19,9 +21,7 @@ use granary_types::{Feature, FeatureGroup};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::reverts::RevertedEvents;
-use crate::sample::{
-    distinct_pairs, draw, observed, record_hashes, rows_max, sampled, sampled_event_time, sampled_identifier,
-};
+use crate::sample::{draw, observed, record_hashes, rows_max, sampled_at, sampled_event_time, sampled_key};
 use crate::sketch::{add_sketch, sketch};
 use crate::{Error, HOUR_US, compute, floor};
 
@@ -46,6 +46,8 @@ pub(crate) struct Scan {
     pub(crate) horizon_us: i64,
     /// A period of write time begins at each hour, and at each of these times, which are sorted.
     pub(crate) boundaries: Vec<i64>,
+    /// The sampled rows that were written from this time on are kept, for comparisons with baselines.
+    pub(crate) keeps_rows_from_us: i64,
     pub(crate) reverted: RevertedEvents,
     pub(crate) now_us: i64,
 }
@@ -56,14 +58,15 @@ pub(crate) struct Scanned {
     pub(crate) by_event_time: Periods,
     pub(crate) by_write_time: Periods,
     pub(crate) reverted_rows: u64,
+    pub(crate) kept_rows: Vec<SampledRow>,
 }
 
 /// The sampled rows, with all features.
 #[derive(Debug, Default)]
 struct Sample {
     batches: Vec<RecordBatch>,
-    /// The hour of event time and the period of write time of each row.
-    periods: Vec<(i64, i64)>,
+    /// With their times, and without their values.
+    rows: Vec<SampledRow>,
 }
 
 /// Divides files into batches, each of which gets one sample. Directories are periods of event time, but a file of
@@ -100,22 +103,23 @@ impl Scan {
         files: &[DataFile],
     ) -> Result<Scanned, Error> {
         let (file_stride, row_stride) = self.strides(files);
-        let names: Vec<&str> = self.group.schema.features().iter().map(|feature| feature.name.as_str()).collect();
+        let names: Vec<&str> =
+            self.group.schema.features().iter().map(|feature| feature.name.as_str()).chain([PRINCIPAL]).collect();
         let (mut scanned, mut sample) = (Scanned::default(), Sample::default());
         for (index, file) in files.iter().enumerate() {
             let stride = index.is_multiple_of(file_stride).then_some(row_stride);
-            let rows = self.count(table, file, stride, &mut scanned, &mut sample.periods).await?;
+            let rows = self.count(table, file, stride, &mut scanned, &mut sample.rows).await?;
             if !rows.is_empty() {
                 sample
                     .batches
                     .extend(table.read_features(file, &names, Some(&rows)).await?.try_collect::<Vec<_>>().await?);
             }
         }
-        if sample.periods.is_empty() {
+        if sample.rows.is_empty() {
             return Ok(scanned);
         }
         let scan = Arc::clone(self);
-        compute(runtime, move || scan.add_sketches(&sample, file_stride as u64 * row_stride, scanned)).await
+        compute(runtime, move || scan.add_sketches(sample, file_stride as u64 * row_stride, scanned)).await
     }
 
     /// One in how many files is sampled, and one in how many of their rows. Both are powers of two.
@@ -136,19 +140,19 @@ impl Scan {
         let conditions = self.group.expectations.list.iter().map(|expectation| match &expectation.rule {
             Rule::Value { feature, condition, .. } => Some((self.group.schema.by_ordinal(*feature)?, condition)),
             Rule::NullShare(feature, _) => Some((self.group.schema.by_ordinal(*feature)?, &Condition::NotNull)),
-            Rule::NewCategoryShare(..) | Rule::Freshness(_) => None,
+            Rule::NewCategoryShare(..) | Rule::Freshness(_) | Rule::RecordAge(..) => None,
         });
         conditions.collect()
     }
 
-    /// Counts the rows of a file. Returns the indexes of one in `stride` puts, and adds their periods to `periods`.
+    /// Counts the rows of a file. Returns the indexes of one in `stride` puts, and adds these puts to `sample`.
     async fn count(
         &self,
         table: &OfflineTable,
         file: &DataFile,
         stride: Option<u64>,
         scanned: &mut Scanned,
-        periods: &mut Vec<(i64, i64)>,
+        sample: &mut Vec<SampledRow>,
     ) -> Result<Vec<usize>, Error> {
         let (conditions, seed) = (self.conditions(), xxh3_64(file.location.as_ref().as_bytes()));
         let names = conditions.iter().flatten().map(|(feature, _)| feature.name.as_str());
@@ -192,7 +196,13 @@ impl Scan {
                 }
                 if stride.is_some_and(|stride| draw(seed, (first + row) as u64) & (stride - 1) == 0) {
                     chosen.push(first + row);
-                    periods.push((hour, period));
+                    let level_max = draw(!seed, (first + row) as u64).trailing_zeros();
+                    sample.push(SampledRow {
+                        time_us: put_us,
+                        written_us: write_us,
+                        level_max,
+                        ..SampledRow::default()
+                    });
                 }
             }
             first += batch.num_rows();
@@ -209,37 +219,81 @@ impl Scan {
     }
 
     /// Adds the sketches of the sample, each of whose rows stands for `weight`, to the summaries of their periods.
-    fn add_sketches(&self, sample: &Sample, weight: u64, mut scanned: Scanned) -> Result<Scanned, Error> {
+    fn add_sketches(&self, mut sample: Sample, weight: u64, mut scanned: Scanned) -> Result<Scanned, Error> {
         let (mut by_hour, mut by_period) = (BTreeMap::<i64, Vec<usize>>::new(), BTreeMap::<i64, Vec<usize>>::new());
-        for (row, (hour, period)) in sample.periods.iter().enumerate() {
-            by_hour.entry(*hour).or_default().push(row);
-            by_period.entry(*period).or_default().push(row);
+        for (index, row) in sample.rows.iter().enumerate() {
+            by_hour.entry(floor(row.time_us(), HOUR_US)).or_default().push(index);
+            by_period.entry(self.period_of(row.written_us)).or_default().push(index);
         }
-        let columns =
-            |name: &str| -> Vec<_> { sample.batches.iter().filter_map(|batch| batch.column_by_name(name)).collect() };
-        let mut records = Vec::new();
-        for identifiers in columns(&self.group.record_identifier_feature().name) {
-            records.extend(record_hashes(self.group.record_identifier_feature().kind, identifiers)?);
-        }
+        sample.identify_rows(&self.group, weight.ilog2())?;
+        let is_kept = |row: &SampledRow| row.written_us >= self.keeps_rows_from_us;
         for feature in self.group.schema.features() {
-            let values: Vec<_> = if feature.ordinal == self.group.record_identifier {
-                records.iter().copied().map(sampled_identifier).collect()
-            } else if feature.ordinal == self.group.event_time {
-                sample.periods.iter().map(|(hour, _)| sampled_event_time(*hour)).collect()
-            } else {
-                let columns = columns(&feature.name).into_iter();
-                columns.flat_map(|column| (0..column.len()).map(|row| sampled(observed(column, row)))).collect()
-            };
-            let pairs = distinct_pairs(records.iter().copied().zip(&values));
+            let values = sample.values(&self.group, feature);
             for (summaries, rows) in [(&mut scanned.by_event_time, &by_hour), (&mut scanned.by_write_time, &by_period)]
             {
                 for (start, rows) in rows {
-                    let sketch = sketch(rows.iter().filter_map(|row| values.get(*row)), weight, pairs)?;
+                    let sketch = sketch(rows.iter().filter_map(|row| values.get(*row)), weight)?;
                     add_sketch(summaries.entry(*start).or_default(), feature.ordinal, sketch);
                 }
             }
+            for (row, value) in sample.rows.iter_mut().zip(values).filter(|(row, _)| is_kept(row)) {
+                row.values.resize_with(self.group.schema.ordinal_count(), SampledValue::default);
+                row.values[usize::from(feature.ordinal.0)] = value;
+            }
         }
-        Ok(scanned)
+        sample.rows.retain(is_kept);
+        Ok(Scanned { kept_rows: sample.rows, ..scanned })
+    }
+
+    /// Bounds the kept rows. The period and principal with the most rows is thinned out first, so that a large load does not displace
+    /// the small batch after it.
+    pub(crate) fn thin_out(&self, rows: &mut Vec<SampledRow>) {
+        rows.retain(|row| row.written_us >= self.keeps_rows_from_us);
+        let (mut strata, mut count) = (BTreeMap::<_, Vec<_>>::new(), rows.len());
+        for row in rows.drain(..) {
+            // So many strata of principals at most, because there may be thousands of principals.
+            strata
+                .entry((self.period_of(row.written_us), xxh3_64(row.principal.as_bytes()) % 8))
+                .or_default()
+                .push(row);
+        }
+        while count > rows_max(self.group.schema.ordinal_count()) {
+            let largest = strata.values_mut().max_by_key(|rows| rows.len()).expect("there are rows");
+            let (before, level) = (largest.len(), 1 + largest.iter().map(|row| row.level).min().unwrap_or(0));
+            largest.retain(|row| row.level_max >= level);
+            largest.iter_mut().for_each(|row| row.level = row.level.max(level));
+            count -= before - largest.len();
+        }
+        rows.extend(strata.into_values().flatten());
+    }
+}
+
+impl Sample {
+    /// Gives the rows their records, their principals and their level.
+    fn identify_rows(&mut self, group: &FeatureGroup, level: u32) -> Result<(), Error> {
+        let (identifier, mut rows) = (group.record_identifier_feature(), self.rows.iter_mut());
+        for batch in &self.batches {
+            let column = |name: &str| batch.column_by_name(name).expect("it was requested");
+            let records = record_hashes(identifier.kind, column(&identifier.name))?;
+            for ((record, principal), row) in
+                records.into_iter().zip(column(PRINCIPAL).as_string::<i32>()).zip(&mut rows)
+            {
+                (row.record, row.principal) = (record, principal.unwrap_or_default().to_owned());
+                (row.level, row.level_max) = (level, level + row.level_max);
+            }
+        }
+        Ok(())
+    }
+
+    fn values(&self, group: &FeatureGroup, feature: &Feature) -> Vec<SampledValue> {
+        let columns = self.batches.iter().filter_map(|batch| batch.column_by_name(&feature.name));
+        let cells = columns.flat_map(|column| (0..column.len()).map(move |index| (column, index)));
+        let values = cells.zip(&self.rows).map(|((column, index), row)| match feature.ordinal {
+            ordinal if ordinal == group.record_identifier => sampled_key(row.record, observed(column, index)),
+            ordinal if ordinal == group.event_time => sampled_event_time(row.time_us()),
+            _ => sampled_at(column, index),
+        });
+        values.collect()
     }
 }
 

@@ -1,6 +1,8 @@
 //! Mergeable sketches of values, and the distributions that they describe. They are exact while there are few distinct
 //! values.
 
+use std::collections::HashMap;
+
 use bytes::Bytes;
 use datasketches::frequencies::{ErrorType, FrequentItemsSketch};
 use datasketches::hll::{HllSketch, HllType, HllUnion};
@@ -22,11 +24,7 @@ const QUANTILE_STEPS: u32 = 40;
 const FREQUENT_VALUES_SHOWN: usize = 12;
 
 /// Sketches values, each of which stands for `weight` rows.
-pub(crate) fn sketch<'a>(
-    values: impl Iterator<Item = &'a SampledValue>,
-    weight: u64,
-    distinct_pairs: u64,
-) -> Result<FeatureSketch, Error> {
+pub(crate) fn sketch<'a>(values: impl Iterator<Item = &'a SampledValue>, weight: u64) -> Result<FeatureSketch, Error> {
     let (mut keys, mut distinct) = (Vec::new(), HllSketch::new(HLL_LG_K, HllType::Hll4)?);
     let (mut frequent, mut sketch) = (FrequentItemsSketch::<String>::new(FREQUENT_MAP_SIZE)?, FeatureSketch::default());
     for value in values {
@@ -38,17 +36,16 @@ pub(crate) fn sketch<'a>(
                 sketch.has_integers = true;
                 keys.push((*number, weight));
             }
-            Some(Kind::Number(number)) => keys.push((key_of(*number), weight)),
+            Some(Kind::Number(number)) if number.is_finite() => keys.push((key_of(*number), weight)),
             Some(Kind::Text(text)) => frequent.update_with_weight_ref(text.as_str(), weight),
-            Some(Kind::Omitted(_)) => sketch.omitted += weight,
-            Some(Kind::Identifier(_) | Kind::Collection(_)) => {}
+            Some(Kind::Number(_) | Kind::LongText(_)) => sketch.omitted += weight,
+            Some(Kind::Key(_) | Kind::Collection(_) | Kind::Vector(_) | Kind::Opaque(_)) => {}
         }
     }
     numbers::set(&mut sketch, keys, &[])?;
     let values = sketch.sampled_rows * weight - sketch.nulls;
     Ok(FeatureSketch {
         values,
-        distinct_pairs: if values > 0 { distinct_pairs } else { 0 },
         distinct: if distinct.is_empty() { Bytes::new() } else { distinct.serialize().into() },
         frequent: if frequent.total_weight() == 0 { Bytes::new() } else { frequent.serialize().into() },
         ..sketch
@@ -70,7 +67,6 @@ pub(crate) fn merge<'a>(sketches: impl Iterator<Item = &'a FeatureSketch>) -> Re
         nulls: sum(|sketch| sketch.nulls),
         omitted: sum(|sketch| sketch.omitted),
         sampled_rows: sum(|sketch| sketch.sampled_rows),
-        distinct_pairs: mean_pairs(&sketches),
         has_integers: sketches.iter().any(|sketch| sketch.has_integers),
         distinct: merge_distinct(&parts(|sketch| &sketch.distinct))?,
         frequent: merge_frequent(&parts(|sketch| &sketch.frequent))?,
@@ -85,13 +81,6 @@ pub(crate) fn merge<'a>(sketches: impl Iterator<Item = &'a FeatureSketch>) -> Re
 pub(crate) fn add_sketch(summary: &mut Summary, feature: FeatureOrdinal, sketch: FeatureSketch) {
     summary.features.resize_with(usize::from(feature.0), FeatureSketch::default);
     summary.features.push(sketch);
-}
-
-/// The harmonic mean, weighted by the values. A sum would be too much, because the parts may have the same pairs.
-fn mean_pairs(sketches: &[&FeatureSketch]) -> u64 {
-    let values: f64 = sketches.iter().map(|sketch| sketch.values as f64).sum();
-    let per_pair: f64 = sketches.iter().map(|sketch| sketch.values as f64 / sketch.distinct_pairs.max(1) as f64).sum();
-    if values > 0.0 { (values / per_pair).round() as u64 } else { 0 }
 }
 
 fn merge_distinct(parts: &[&[u8]]) -> Result<Bytes, Error> {
@@ -150,6 +139,14 @@ pub(crate) fn categories(sketch: &FeatureSketch) -> Result<Categories, Error> {
     })
 }
 
+/// The share of the values of `current` in categories that `reference` lacks, beyond that of the reference's own values whose
+/// categories its sketch has not kept. `None` if the reference has no categories.
+pub(crate) fn new_category_share(reference: &FeatureSketch, current: &FeatureSketch) -> Result<Option<f64>, Error> {
+    let (known, current) = (categories(reference)?.shares, HashMap::<_, _>::from_iter(categories(current)?.shares));
+    let lost: f64 = known.iter().map(|(category, share)| share - current.get(category).unwrap_or(&0.0)).sum();
+    Ok((!known.is_empty()).then(|| (lost * 1e9).round().max(0.0) / 1e9 + 0.0))
+}
+
 /// NaN without rows.
 pub(crate) fn null_share(sketch: &FeatureSketch) -> f64 {
     sketch.nulls as f64 / (sketch.nulls + sketch.values) as f64
@@ -202,7 +199,7 @@ mod tests {
     /// The distribution of values that were sketched in parts of `part_len`.
     fn merged<'a>(values: impl Iterator<Item = Observed<'a>>, part_len: usize) -> Distribution {
         let values: Vec<_> = values.map(sampled).collect();
-        let parts: Vec<_> = values.chunks(part_len).map(|part| sketch(part.iter(), 1, 1).expect("valid")).collect();
+        let parts: Vec<_> = values.chunks(part_len).map(|part| sketch(part.iter(), 1).expect("valid")).collect();
         distribution(&merge(parts.iter()).expect("valid"), values.len() as u64, true).expect("valid").expect("rows")
     }
 
@@ -253,13 +250,22 @@ mod tests {
     }
 
     #[test]
+    fn rare_categories_are_not_new() -> Result<(), Error> {
+        let of = |numbers: std::ops::Range<u32>| {
+            let values: Vec<_> = numbers.map(|it| sampled(Observed::Text(&it.to_string()))).collect();
+            sketch(values.iter(), 1)
+        };
+        assert_eq!(new_category_share(&of(0..150)?, &of(50..150)?)?, Some(0.0));
+        assert_eq!(new_category_share(&of(0..150)?, &of(60..160)?)?, Some(0.1));
+        Ok(())
+    }
+
+    #[test]
     fn samples_of_different_rates_are_merged_by_their_weights() -> Result<(), Error> {
         let numbers = |first: i64| (first..first + 1_000).map(|number| sampled(Observed::Integer(number)));
         let sparse: Vec<_> = numbers(0).chain(vec![SampledValue::default(); 125]).collect();
-        let all = merge(
-            [sketch(sparse.iter(), 8, 1_000)?, sketch(numbers(5_000).collect::<Vec<_>>().iter(), 1, 900)?].iter(),
-        )?;
-        assert_eq!((all.values, null_share(&all), all.distinct_pairs), (9_000, 0.1, 988));
+        let all = merge([sketch(sparse.iter(), 8)?, sketch(numbers(5_000).collect::<Vec<_>>().iter(), 1)?].iter())?;
+        assert_eq!((all.values, null_share(&all)), (9_000, 0.1));
         let [median, high] = quantiles(&all, &[0.5, 0.95])?[..] else { unreachable!("two ranks") };
         assert!((540.0..585.0).contains(&median) && (5_350.0..5_750.0).contains(&high), "{median} {high}");
         assert!(

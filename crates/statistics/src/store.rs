@@ -79,7 +79,11 @@ impl StatisticsStore {
         self.delete(self.list_below(&self.directory).await?.into_iter().map(|object| object.location).collect()).await
     }
 
-    pub(crate) async fn delete_profile(&self) -> Result<(), Error> {
+    /// Deletes the stored profile, so that the next reader computes it again.
+    ///
+    /// # Errors
+    /// [`Error::Table`].
+    pub async fn delete_profile(&self) -> Result<(), Error> {
         self.delete(vec![self.directory.clone().join(PROFILE)]).await
     }
 

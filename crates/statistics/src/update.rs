@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use granary_offline_store::{DataFile, OfflineTable, TableState};
-use granary_proto::internal::{Baseline, StatisticsManifest, Summaries, Summary, Timeline, TimelinePoint};
+use granary_proto::internal::{SampledRow, StatisticsManifest, Summaries, Summary, Timeline, TimelinePoint};
 
 use crate::numbers::quantiles;
 use crate::reverts::RevertedEvents;
-use crate::scan::{EARLIER, Periods, Scan, batches};
+use crate::scan::{EARLIER, Periods, Scan, Scanned, batches};
 use crate::sketch::{merge_summaries, null_share};
 use crate::store::{READ_ATTEMPTS, StatisticsStore};
 use crate::{DAY_US, Error, HOUR_US, compute, floor};
@@ -27,6 +27,8 @@ pub(crate) struct Statistics {
     pub(crate) manifest: StatisticsManifest,
     /// By write time.
     pub(crate) recent: Periods,
+    /// Of the recent puts since the oldest baseline.
+    pub(crate) sample: Vec<SampledRow>,
 }
 
 fn table_state(manifest: &StatisticsManifest) -> TableState {
@@ -42,7 +44,8 @@ fn basis(manifest: &StatisticsManifest) -> (u64, u32) {
 pub(crate) struct Updater<'a> {
     pub(crate) store: &'a StatisticsStore,
     pub(crate) table: &'a mut OfflineTable,
-    pub(crate) baselines: &'a [Baseline],
+    /// See [`StatisticsManifest::baseline_times_us`].
+    pub(crate) baseline_times_us: Vec<i64>,
 }
 
 impl Updater<'_> {
@@ -67,9 +70,9 @@ impl Updater<'_> {
         }
     }
 
-    /// Summarizes the rows that were written from `since_us` on, without storing anything. The period [`EARLIER`] gets
-    /// those of `stored` that ended before.
-    pub(crate) async fn written_since(&self, since_us: i64, stored: &Statistics) -> Result<Periods, Error> {
+    /// Reads the rows that were written from `since_us` on again, as the recent rows. Stores nothing. The period [`EARLIER`] gets
+    /// the periods that ended before.
+    pub(crate) async fn read_again(&self, since_us: i64, stored: &mut Statistics) -> Result<(), Error> {
         let mut files = self.table.data_files()?;
         files.retain(|file| file.latest_stamp.is_none_or(|stamp| stamp.micros() >= since_us));
         // A marker is written after its event.
@@ -77,12 +80,38 @@ impl Updater<'_> {
         let scan = self.scan(since_us, RevertedEvents::read(self.table, with_markers).await?);
         let earlier: Vec<_> = stored.recent.values().filter(|period| period.last_write_us < since_us).collect();
         let mut periods = Periods::from([(EARLIER, merge_summaries(EARLIER, &earlier)?)]);
+        stored.sample.clear();
         for files in batches(files) {
-            let mut new = scan.run(&self.store.runtime, self.table, &files).await?.by_write_time;
+            let Scanned { by_write_time: mut new, kept_rows, .. } =
+                scan.run(&self.store.runtime, self.table, &files).await?;
+            self.add_to_sample(&scan, &mut stored.sample, kept_rows).await?;
             new.remove(&EARLIER);
             periods = compute(&self.store.runtime, move || merged(periods, new)).await?;
         }
-        Ok(periods)
+        stored.recent = periods;
+        Ok(())
+    }
+
+    async fn add_to_sample(
+        &self,
+        scan: &Arc<Scan>,
+        sample: &mut Vec<SampledRow>,
+        mut rows: Vec<SampledRow>,
+    ) -> Result<(), Error> {
+        rows.append(sample);
+        let scan = Arc::clone(scan);
+        let thin_out = move || {
+            scan.thin_out(&mut rows);
+            Ok(rows)
+        };
+        *sample = compute(&self.store.runtime, thin_out).await?;
+        Ok(())
+    }
+
+    /// Whether the recent periods were made for the present expectations and baselines.
+    fn has_periods(&self, manifest: &StatisticsManifest) -> bool {
+        manifest.expectations == self.table.group().expectations.texts()
+            && manifest.baseline_times_us == self.baseline_times_us
     }
 
     async fn update_from(&mut self, number: u64, rebuilds: bool) -> Result<Statistics, Error> {
@@ -94,6 +123,7 @@ impl Updater<'_> {
             last_erasure: self.table.last_erasure().await?.unwrap_or(0),
             features: self.table.group().schema.ordinal_count() as u32,
             expectations: expectations.clone(),
+            baseline_times_us: self.baseline_times_us.clone(),
             ..StatisticsManifest::default()
         };
         let stored = stored.filter(|stored| basis(stored) == basis(&empty));
@@ -104,14 +134,15 @@ impl Updater<'_> {
         let reverted_before = stored.as_ref().filter(|_| added.is_some()).map(|stored| stored.reverted_rows);
         let (mut statistics, files) = match stored.zip(added) {
             Some((manifest, added)) => {
-                let recent = periods_of(self.store.object(&manifest.recent).await?);
-                let is_current = manifest.table_version == table_version && manifest.expectations == expectations;
-                if is_current {
-                    return Ok(Statistics { manifest, recent });
+                let mut recent: Summaries = self.store.object(&manifest.recent).await?;
+                let statistics =
+                    Statistics { manifest, sample: std::mem::take(&mut recent.sample), recent: periods_of(recent) };
+                if statistics.manifest.table_version == table_version && self.has_periods(&statistics.manifest) {
+                    return Ok(statistics);
                 }
-                (Statistics { manifest, recent }, added)
+                (statistics, added)
             }
-            None => (Statistics { manifest: empty, recent: Periods::new() }, self.table.data_files()?),
+            None => (Statistics { manifest: empty, ..Statistics::default() }, self.table.data_files()?),
         };
         let reverted = RevertedEvents::read(self.table, if reverted_before.is_none() { &files } else { &[] }).await?;
         let horizon_us = self.add_files(number + 1, &mut statistics, files, reverted).await?;
@@ -119,10 +150,12 @@ impl Updater<'_> {
             // The new files have markers, whose events are in the sketches.
             return Box::pin(self.update_from(number, true)).await;
         }
-        if statistics.manifest.expectations != expectations {
-            statistics.recent = self.written_since(horizon_us, &statistics).await?;
+        if !self.has_periods(&statistics.manifest) {
+            self.read_again(horizon_us, &mut statistics).await?;
+            statistics.manifest.baseline_times_us.clone_from(&self.baseline_times_us);
         }
-        let recent = self.store.put_object(number + 1, summaries_of(statistics.recent.clone())).await?;
+        let recent = Summaries { sample: statistics.sample.clone(), ..summaries_of(statistics.recent.clone()) };
+        let recent = self.store.put_object(number + 1, recent).await?;
         let TableState { commit_crc32, files, .. } = self.table.state().await?;
         statistics.manifest =
             StatisticsManifest { table_version, commit_crc32, files, expectations, recent, ..statistics.manifest };
@@ -141,7 +174,7 @@ impl Updater<'_> {
         files: Vec<DataFile>,
         reverted: RevertedEvents,
     ) -> Result<i64, Error> {
-        let Statistics { manifest, recent } = statistics;
+        let Statistics { manifest, recent, sample } = statistics;
         let runtime = &self.store.runtime;
         let stamps = files.iter().filter_map(|file| Some(file.latest_stamp.or(file.imported_at)?.micros()));
         let last_write_us = stamps.chain(recent.values().map(|period| period.last_write_us)).max().unwrap_or(0);
@@ -158,6 +191,7 @@ impl Updater<'_> {
                 manifest.rows += period.puts + period.deletes;
                 manifest.newest_event_us = manifest.newest_event_us.max(period.newest_event_us);
             }
+            self.add_to_sample(&scan, sample, scanned.kept_rows).await?;
             let before = std::mem::take(recent);
             *recent = compute(runtime, move || expired(merged(before, scanned.by_write_time)?, horizon_us)).await?;
             self.add_hours(number, manifest, &mut timeline, scanned.by_event_time).await?;
@@ -202,10 +236,18 @@ impl Updater<'_> {
     fn scan(&self, horizon_us: i64, reverted: RevertedEvents) -> Arc<Scan> {
         let group = Arc::clone(self.table.group());
         let rules_set_us = group.expectations.set_at_ms.cast_signed() * 1_000;
-        let mut boundaries: Vec<i64> =
-            self.baselines.iter().map(|baseline| baseline.created_at_us).chain([rules_set_us]).collect();
+        let mut boundaries: Vec<i64> = self.baseline_times_us.iter().copied().chain([rules_set_us]).collect();
         boundaries.sort_unstable();
-        Arc::new(Scan { group, horizon_us, boundaries, reverted, now_us: self.store.runtime.now_micros() })
+        let keeps_rows_from_us =
+            self.baseline_times_us.first().map_or(i64::MAX, |oldest_us| horizon_us.max(*oldest_us));
+        Arc::new(Scan {
+            group,
+            horizon_us,
+            boundaries,
+            keeps_rows_from_us,
+            reverted,
+            now_us: self.store.runtime.now_micros(),
+        })
     }
 }
 
@@ -251,5 +293,5 @@ fn periods_of(summaries: Summaries) -> Periods {
 }
 
 fn summaries_of(periods: Periods) -> Summaries {
-    Summaries { periods: periods.into_values().collect() }
+    Summaries { periods: periods.into_values().collect(), sample: Vec::new() }
 }

@@ -48,6 +48,8 @@ pub enum Rule {
     NewCategoryShare(FeatureOrdinal, f64),
     /// The newest event time is at most this long ago.
     Freshness(Duration),
+    /// So many percent of the online records have an event time that is at most this long ago.
+    RecordAge(u8, Duration),
 }
 
 /// A condition on one value. As in SQL's `CHECK`, a null only violates `NotNull`.
@@ -98,7 +100,7 @@ impl Rule {
             Self::Value { feature, .. } | Self::NullShare(feature, _) | Self::NewCategoryShare(feature, _) => {
                 Some(*feature)
             }
-            Self::Freshness(_) => None,
+            Self::Freshness(_) | Self::RecordAge(..) => None,
         }
     }
 }

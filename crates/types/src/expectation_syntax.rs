@@ -47,7 +47,7 @@ fn parse_rule(group: &FeatureGroup, text: &str) -> Result<Rule, Error> {
             Rule::Value { feature: feature.ordinal, condition, refuses }
         }
     };
-    if !refuses && group.offline.is_none() {
+    if !refuses && group.offline.is_none() && !matches!(rule, Rule::RecordAge(..)) {
         return Err(Error::invalid("it is judged by the offline store, which the group does not have"));
     }
     Ok(rule)
@@ -58,12 +58,24 @@ fn parse_aggregate(group: &FeatureGroup, text: &str) -> Result<Option<Rule>, Err
     let Some((measure, bound)) = text.split_once("<=").map(|(left, right)| (left.trim(), right.trim())) else {
         return Ok(None);
     };
+    let age = || {
+        humantime::parse_duration(bound)
+            .map_err(|_| Error::invalid(format!("{bound:?} is not a time such as 90s, 10m or 2h")))
+    };
     // A feature may be called `freshness`, and its bound is a number.
     if measure == "freshness" && (group.schema.by_name(measure).is_none() || number(bound).is_err()) {
-        let invalid = |_| Error::invalid(format!("{bound:?} is not a time such as 90s, 10m or 2h"));
-        return Ok(Some(Rule::Freshness(humantime::parse_duration(bound).map_err(invalid)?)));
+        return Ok(Some(Rule::Freshness(age()?)));
     }
     match measure.strip_suffix(')').and_then(|call| call.split_once('(')) {
+        Some(("freshness", _)) if group.online.is_none() => {
+            Err(Error::invalid("it is judged by the online store, which the group does not have"))
+        }
+        Some(("freshness", text)) => {
+            let percent =
+                text.trim().strip_suffix('%').and_then(|it| it.parse().ok()).filter(|it| (1..=100).contains(it));
+            let invalid = || Error::invalid(format!("{text:?} is not a whole percentage such as 95%"));
+            Ok(Some(Rule::RecordAge(percent.ok_or_else(invalid)?, age()?)))
+        }
         Some(("nulls", name)) => Ok(Some(Rule::NullShare(find(group, name)?.ordinal, share(bound)?))),
         Some(("new_categories", name)) => {
             let feature = find(group, name)?;

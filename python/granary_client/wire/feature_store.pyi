@@ -591,7 +591,7 @@ class SearchResponse(_message.Message):
     def __init__(self, hits: _Optional[_Iterable[_Union[SearchHit, _Mapping]]] = ..., total: _Optional[int] = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
 class FeatureService(_message.Message):
-    __slots__ = ("name", "description", "version", "selections", "created_at_ms", "version_created_at_ms", "versions", "statement", "current_version", "tags")
+    __slots__ = ("name", "description", "version", "selections", "created_at_ms", "version_created_at_ms", "versions", "statement", "current_version", "tags", "baseline")
     class TagsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -609,6 +609,7 @@ class FeatureService(_message.Message):
     STATEMENT_FIELD_NUMBER: _ClassVar[int]
     CURRENT_VERSION_FIELD_NUMBER: _ClassVar[int]
     TAGS_FIELD_NUMBER: _ClassVar[int]
+    BASELINE_FIELD_NUMBER: _ClassVar[int]
     name: str
     description: str
     version: int
@@ -619,7 +620,22 @@ class FeatureService(_message.Message):
     statement: ServiceStatement
     current_version: int
     tags: _containers.ScalarMap[str, str]
-    def __init__(self, name: _Optional[str] = ..., description: _Optional[str] = ..., version: _Optional[int] = ..., selections: _Optional[_Iterable[_Union[FeatureSelection, _Mapping]]] = ..., created_at_ms: _Optional[int] = ..., version_created_at_ms: _Optional[int] = ..., versions: _Optional[_Iterable[int]] = ..., statement: _Optional[_Union[ServiceStatement, _Mapping]] = ..., current_version: _Optional[int] = ..., tags: _Optional[_Mapping[str, str]] = ...) -> None: ...
+    baseline: Baseline
+    def __init__(self, name: _Optional[str] = ..., description: _Optional[str] = ..., version: _Optional[int] = ..., selections: _Optional[_Iterable[_Union[FeatureSelection, _Mapping]]] = ..., created_at_ms: _Optional[int] = ..., version_created_at_ms: _Optional[int] = ..., versions: _Optional[_Iterable[int]] = ..., statement: _Optional[_Union[ServiceStatement, _Mapping]] = ..., current_version: _Optional[int] = ..., tags: _Optional[_Mapping[str, str]] = ..., baseline: _Optional[_Union[Baseline, _Mapping]] = ...) -> None: ...
+
+class Baseline(_message.Message):
+    __slots__ = ("training_set", "training_set_created_at_ms", "ignored_features", "set_by", "set_at_ms")
+    TRAINING_SET_FIELD_NUMBER: _ClassVar[int]
+    TRAINING_SET_CREATED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    IGNORED_FEATURES_FIELD_NUMBER: _ClassVar[int]
+    SET_BY_FIELD_NUMBER: _ClassVar[int]
+    SET_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    training_set: str
+    training_set_created_at_ms: int
+    ignored_features: _containers.RepeatedScalarFieldContainer[str]
+    set_by: str
+    set_at_ms: int
+    def __init__(self, training_set: _Optional[str] = ..., training_set_created_at_ms: _Optional[int] = ..., ignored_features: _Optional[_Iterable[str]] = ..., set_by: _Optional[str] = ..., set_at_ms: _Optional[int] = ...) -> None: ...
 
 class ServiceStatement(_message.Message):
     __slots__ = ("sql", "request_inputs", "computed_features", "output_count")

@@ -312,6 +312,18 @@ class OutsideFile(_message.Message):
     found_at_ms: int
     def __init__(self, path: _Optional[str] = ..., reason: _Optional[str] = ..., found_at_ms: _Optional[int] = ...) -> None: ...
 
+class SetBaselineRequest(_message.Message):
+    __slots__ = ("feature_service", "version", "training_set", "ignored_features")
+    FEATURE_SERVICE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    TRAINING_SET_FIELD_NUMBER: _ClassVar[int]
+    IGNORED_FEATURES_FIELD_NUMBER: _ClassVar[int]
+    feature_service: str
+    version: int
+    training_set: str
+    ignored_features: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, feature_service: _Optional[str] = ..., version: _Optional[int] = ..., training_set: _Optional[str] = ..., ignored_features: _Optional[_Iterable[str]] = ...) -> None: ...
+
 class ProfileRequest(_message.Message):
     __slots__ = ("feature_group", "training_set", "written_since_us")
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
@@ -323,7 +335,7 @@ class ProfileRequest(_message.Message):
     def __init__(self, feature_group: _Optional[str] = ..., training_set: _Optional[str] = ..., written_since_us: _Optional[int] = ...) -> None: ...
 
 class FeatureGroupProfile(_message.Message):
-    __slots__ = ("feature_group", "computed_at_us", "table_version", "rows", "recent_rows", "newest_event_us", "last_write_us", "features", "expectations", "unreachable_nodes", "reverted_rows")
+    __slots__ = ("feature_group", "computed_at_us", "table_version", "rows", "recent_rows", "newest_event_us", "last_write_us", "features", "expectations", "unreachable_nodes", "reverted_rows", "written_since_us", "lost_baselines", "records", "served")
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
     COMPUTED_AT_US_FIELD_NUMBER: _ClassVar[int]
     TABLE_VERSION_FIELD_NUMBER: _ClassVar[int]
@@ -335,6 +347,10 @@ class FeatureGroupProfile(_message.Message):
     EXPECTATIONS_FIELD_NUMBER: _ClassVar[int]
     UNREACHABLE_NODES_FIELD_NUMBER: _ClassVar[int]
     REVERTED_ROWS_FIELD_NUMBER: _ClassVar[int]
+    WRITTEN_SINCE_US_FIELD_NUMBER: _ClassVar[int]
+    LOST_BASELINES_FIELD_NUMBER: _ClassVar[int]
+    RECORDS_FIELD_NUMBER: _ClassVar[int]
+    SERVED_FIELD_NUMBER: _ClassVar[int]
     feature_group: str
     computed_at_us: int
     table_version: int
@@ -346,25 +362,59 @@ class FeatureGroupProfile(_message.Message):
     expectations: _containers.RepeatedCompositeFieldContainer[ExpectationResult]
     unreachable_nodes: _containers.RepeatedScalarFieldContainer[int]
     reverted_rows: int
-    def __init__(self, feature_group: _Optional[str] = ..., computed_at_us: _Optional[int] = ..., table_version: _Optional[int] = ..., rows: _Optional[int] = ..., recent_rows: _Optional[int] = ..., newest_event_us: _Optional[int] = ..., last_write_us: _Optional[int] = ..., features: _Optional[_Iterable[_Union[FeatureProfile, _Mapping]]] = ..., expectations: _Optional[_Iterable[_Union[ExpectationResult, _Mapping]]] = ..., unreachable_nodes: _Optional[_Iterable[int]] = ..., reverted_rows: _Optional[int] = ...) -> None: ...
+    written_since_us: int
+    lost_baselines: _containers.RepeatedScalarFieldContainer[str]
+    records: RecordTimes
+    served: _containers.RepeatedCompositeFieldContainer[ServedFreshness]
+    def __init__(self, feature_group: _Optional[str] = ..., computed_at_us: _Optional[int] = ..., table_version: _Optional[int] = ..., rows: _Optional[int] = ..., recent_rows: _Optional[int] = ..., newest_event_us: _Optional[int] = ..., last_write_us: _Optional[int] = ..., features: _Optional[_Iterable[_Union[FeatureProfile, _Mapping]]] = ..., expectations: _Optional[_Iterable[_Union[ExpectationResult, _Mapping]]] = ..., unreachable_nodes: _Optional[_Iterable[int]] = ..., reverted_rows: _Optional[int] = ..., written_since_us: _Optional[int] = ..., lost_baselines: _Optional[_Iterable[str]] = ..., records: _Optional[_Union[RecordTimes, _Mapping]] = ..., served: _Optional[_Iterable[_Union[ServedFreshness, _Mapping]]] = ...) -> None: ...
+
+class RecordTimes(_message.Message):
+    __slots__ = ("sampled_records", "is_sample", "percentiles_us")
+    SAMPLED_RECORDS_FIELD_NUMBER: _ClassVar[int]
+    IS_SAMPLE_FIELD_NUMBER: _ClassVar[int]
+    PERCENTILES_US_FIELD_NUMBER: _ClassVar[int]
+    sampled_records: int
+    is_sample: bool
+    percentiles_us: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, sampled_records: _Optional[int] = ..., is_sample: bool = ..., percentiles_us: _Optional[_Iterable[int]] = ...) -> None: ...
+
+class ServedFreshness(_message.Message):
+    __slots__ = ("feature_service", "role", "sampled_reads", "first_read_us", "last_read_us", "not_found_share", "expired_share", "age_percentiles_seconds")
+    FEATURE_SERVICE_FIELD_NUMBER: _ClassVar[int]
+    ROLE_FIELD_NUMBER: _ClassVar[int]
+    SAMPLED_READS_FIELD_NUMBER: _ClassVar[int]
+    FIRST_READ_US_FIELD_NUMBER: _ClassVar[int]
+    LAST_READ_US_FIELD_NUMBER: _ClassVar[int]
+    NOT_FOUND_SHARE_FIELD_NUMBER: _ClassVar[int]
+    EXPIRED_SHARE_FIELD_NUMBER: _ClassVar[int]
+    AGE_PERCENTILES_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    feature_service: str
+    role: str
+    sampled_reads: int
+    first_read_us: int
+    last_read_us: int
+    not_found_share: float
+    expired_share: float
+    age_percentiles_seconds: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, feature_service: _Optional[str] = ..., role: _Optional[str] = ..., sampled_reads: _Optional[int] = ..., first_read_us: _Optional[int] = ..., last_read_us: _Optional[int] = ..., not_found_share: _Optional[float] = ..., expired_share: _Optional[float] = ..., age_percentiles_seconds: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class FeatureProfile(_message.Message):
-    __slots__ = ("name", "written", "served", "training", "training_set", "written_drift", "served_drift")
+    __slots__ = ("name", "written", "served", "training", "written_for_training", "training_set", "drifts")
     NAME_FIELD_NUMBER: _ClassVar[int]
     WRITTEN_FIELD_NUMBER: _ClassVar[int]
     SERVED_FIELD_NUMBER: _ClassVar[int]
     TRAINING_FIELD_NUMBER: _ClassVar[int]
+    WRITTEN_FOR_TRAINING_FIELD_NUMBER: _ClassVar[int]
     TRAINING_SET_FIELD_NUMBER: _ClassVar[int]
-    WRITTEN_DRIFT_FIELD_NUMBER: _ClassVar[int]
-    SERVED_DRIFT_FIELD_NUMBER: _ClassVar[int]
+    DRIFTS_FIELD_NUMBER: _ClassVar[int]
     name: str
     written: Distribution
     served: Distribution
     training: Distribution
+    written_for_training: Distribution
     training_set: str
-    written_drift: Drift
-    served_drift: Drift
-    def __init__(self, name: _Optional[str] = ..., written: _Optional[_Union[Distribution, _Mapping]] = ..., served: _Optional[_Union[Distribution, _Mapping]] = ..., training: _Optional[_Union[Distribution, _Mapping]] = ..., training_set: _Optional[str] = ..., written_drift: _Optional[_Union[Drift, _Mapping]] = ..., served_drift: _Optional[_Union[Drift, _Mapping]] = ...) -> None: ...
+    drifts: _containers.RepeatedCompositeFieldContainer[Drift]
+    def __init__(self, name: _Optional[str] = ..., written: _Optional[_Union[Distribution, _Mapping]] = ..., served: _Optional[_Union[Distribution, _Mapping]] = ..., training: _Optional[_Union[Distribution, _Mapping]] = ..., written_for_training: _Optional[_Union[Distribution, _Mapping]] = ..., training_set: _Optional[str] = ..., drifts: _Optional[_Iterable[_Union[Drift, _Mapping]]] = ...) -> None: ...
 
 class Distribution(_message.Message):
     __slots__ = ("rows", "sampled_rows", "null_share", "distinct_values", "quantiles", "frequent_values", "integer_quantiles", "omitted_values", "is_sample", "is_estimate")
@@ -399,24 +449,26 @@ class FrequentValue(_message.Message):
     def __init__(self, value: _Optional[str] = ..., share: _Optional[float] = ...) -> None: ...
 
 class Drift(_message.Message):
-    __slots__ = ("drifted", "psi", "distance", "null_increase")
+    __slots__ = ("drifted", "is_served", "training_set", "feature_service", "ratio", "sentence", "since_us", "principals", "only_nulls")
     DRIFTED_FIELD_NUMBER: _ClassVar[int]
-    PSI_FIELD_NUMBER: _ClassVar[int]
-    DISTANCE_FIELD_NUMBER: _ClassVar[int]
-    NULL_INCREASE_FIELD_NUMBER: _ClassVar[int]
+    IS_SERVED_FIELD_NUMBER: _ClassVar[int]
+    TRAINING_SET_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_SERVICE_FIELD_NUMBER: _ClassVar[int]
+    RATIO_FIELD_NUMBER: _ClassVar[int]
+    SENTENCE_FIELD_NUMBER: _ClassVar[int]
+    SINCE_US_FIELD_NUMBER: _ClassVar[int]
+    PRINCIPALS_FIELD_NUMBER: _ClassVar[int]
+    ONLY_NULLS_FIELD_NUMBER: _ClassVar[int]
     drifted: bool
-    psi: DriftMeasure
-    distance: DriftMeasure
-    null_increase: DriftMeasure
-    def __init__(self, drifted: bool = ..., psi: _Optional[_Union[DriftMeasure, _Mapping]] = ..., distance: _Optional[_Union[DriftMeasure, _Mapping]] = ..., null_increase: _Optional[_Union[DriftMeasure, _Mapping]] = ...) -> None: ...
-
-class DriftMeasure(_message.Message):
-    __slots__ = ("value", "threshold")
-    VALUE_FIELD_NUMBER: _ClassVar[int]
-    THRESHOLD_FIELD_NUMBER: _ClassVar[int]
-    value: float
-    threshold: float
-    def __init__(self, value: _Optional[float] = ..., threshold: _Optional[float] = ...) -> None: ...
+    is_served: bool
+    training_set: str
+    feature_service: str
+    ratio: float
+    sentence: str
+    since_us: int
+    principals: _containers.RepeatedScalarFieldContainer[str]
+    only_nulls: bool
+    def __init__(self, drifted: bool = ..., is_served: bool = ..., training_set: _Optional[str] = ..., feature_service: _Optional[str] = ..., ratio: _Optional[float] = ..., sentence: _Optional[str] = ..., since_us: _Optional[int] = ..., principals: _Optional[_Iterable[str]] = ..., only_nulls: bool = ...) -> None: ...
 
 class ExpectationResult(_message.Message):
     __slots__ = ("expectation", "state", "observed")

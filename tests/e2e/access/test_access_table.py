@@ -68,6 +68,7 @@ GRPC = {
     "UpdateTags": ("AddTags", {**GROUP, "set": {"team": "changed"}}),
     "Search": ("Search", {"resource": "SEARCH_RESOURCE_FEATURE_GROUP"}),
     "CreateFeatureService": ("CreateFeatureService", {"name": "new", "selections": SELECTIONS}),
+    "SetBaseline": ("SetBaseline", {"feature_service": "pay"}),
     "UpdateFeatureService": ("UpdateFeatureService", {"name": "pay", "selections": [GROUP]}),
     "DescribeFeatureService": ("DescribeFeatureService", {"name": "pay"}),
     "ListFeatureServices": ("ListFeatureServices", {}),

@@ -490,12 +490,11 @@ def test_a_forbidden_feature_is_kept_for_a_writer_who_may_read_nothing(cluster, 
 def test_pins_and_baselines_need_permissions_and_are_audited(cluster, group):
     reader, hana = cluster.reader, cluster.hana
     assert salaries(cluster, group)
-    join = {"spine_sql": "SELECT 1 AS id, now() AS cut", "cut_off_column": "cut",
+    join = {"spine_sql": "SELECT 1 AS id, now() AS cut FROM range(100)", "cut_off_column": "cut",
             "joins": [{"feature_group": group, "spine_key_column": "id"}]}
     assert "PinHistory" in refusal(reader, "PointInTimeJoin", **join, save={"name": "read", "pin": True})
     list(reader.stream("PointInTimeJoin", [{**join, "save": {"name": "read"}}]))
     assert "PinHistory" in refusal(reader, "PinTrainingSet", name="read", pinned=True)
-    assert "SetBaseline" in refusal(hana, "Profile", "NOT_FOUND", feature_group=group, training_set="read")
     list(hana.stream("PointInTimeJoin", [{**join, "save": {"name": "owned", "pin": True}}]))
     hana.call("Profile", feature_group=group, training_set="owned")
     hana.call("PinTrainingSet", name="read", pinned=True)
@@ -504,5 +503,12 @@ def test_pins_and_baselines_need_permissions_and_are_audited(cluster, group):
     entries = [json.loads(line) for line in cluster.audit.read_text().splitlines() if '"training_set"' in line]
     assert all(it["outcome"] == "ok" and group in it["resource"] for it in entries)
     assert [(it["principal"], it["action"], it["details"]["change"]) for it in entries] == [
-        ("reader", "ReadHistory", "save"), ("hana", "PinHistory", "save"), ("hana", "SetBaseline", "save"),
+        ("reader", "ReadHistory", "save"), ("hana", "PinHistory", "save"),
         ("hana", "PinHistory", "pin"), ("reader", "PinHistory", "release"), ("hana", "PinHistory", "delete")]
+
+    hana.call("CreateFeatureService", name=group, selections=[{"feature_group": group}])
+    list(hana.stream("PointInTimeJoin", [{**join, "save": {"name": "trained"}}]))
+    assert "SetBaseline" in refusal(reader, "SetBaseline", feature_service=group, training_set="read")
+    assert hana.call("SetBaseline", feature_service=group, training_set="trained")["baseline"]["set_by"] == "hana"
+    last = json.loads(cluster.audit.read_text().splitlines()[-1])
+    assert (last["action"], last["details"]["training_set"]) == ("SetBaseline", "trained")

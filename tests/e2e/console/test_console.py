@@ -109,6 +109,7 @@ def orders(cluster):
     spine = 'SELECT id, "at" AS cut FROM orders'
     cluster.history.granary("training-set", "--spine", spine, "--cut-off=cut", "--service=fraud", "--name=fraud-q1",
                             "--to", cluster.directory / "set.parquet")
+    cluster.history.granary("feature-service", "set-baseline", "fraud", "fraud-q1")
     write(cluster.online, "ingest", 500, (0, 0.5), 100)
     cluster.online.granary("feature-group", "expect", "orders", "amount <= 1000", "freshness <= 12h")
     cluster.online.granary("batch-get", "orders", *map(str, range(300)))
@@ -118,7 +119,7 @@ def orders(cluster):
 def test_six_questions_without_javascript(browser, cluster, orders):
     with visitor(browser, cluster, cluster.admin, java_script_enabled=False) as page:
         text = page.inner_text("main")
-        assert "amount has drifted since training set fraud-q1" in text and "items has drifted" not in text
+        assert re.search("amount has drifted as written, for fraud@1: .* written by admin", text) and "items has drifted" not in text
         follow(page, "orders")
         text = page.inner_text("main")
         assert re.search(r"Newest event\s+\d+ (s|min) ago", text), "is it fresh"
@@ -172,7 +173,7 @@ def test_pages_with_2000_features(browser, cluster):
         page.get_by_label("Name or description").fill("_1999")
         follow(page, "Search")
         follow(page, "feature_1999")
-        assert "Distribution" in look(page, "wide-feature")
+        assert "Written values" in look(page, "wide-feature")
         page.goto("groups/wide/record?id=7")
         follow(page, "Next")
         assert "feature_150" in look(page, "wide-record")

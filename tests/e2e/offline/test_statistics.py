@@ -3,6 +3,8 @@
 import concurrent.futures
 import datetime
 import json
+import re
+import shutil
 import struct
 
 import duckdb
@@ -10,12 +12,13 @@ import numpy
 import polars
 import pytest
 
+import planted_faults
 from file_search import content
 from iceberg_tables import Books
 from servers import ROOT, running, wait_until
 
 DATA = ROOT / "tests" / "data" / "nycflights"
-TYPES = {polars.Int64: "Integral", polars.Float64: "Fractional", polars.String: "String"}
+TYPES = {polars.Int64: "Integral", polars.Float64: "Fractional", polars.String: "String", polars.List: "Vector<3>"}
 FEATURES = ["dep_delay", "arr_delay", "air_time", "distance", "carrier", "dest"]
 
 
@@ -45,10 +48,17 @@ def write(server, name, rows, how="load"):
     server.granary(how, name if how == "load" else f"--group={name}", path)
 
 
-def train(server, name, where="true"):
-    spine = f'SELECT id, "at" AS cut FROM "{name}" WHERE {where}'
-    server.granary("training-set", "--spine", spine, "--cut-off=cut", f"--with={name}", f"--name={name}", "--wait",
+def save_set(server, service, name, spine):
+    server.granary("training-set", "--spine", spine, "--cut-off=cut", f"--service={service}", f"--name={name}", "--wait",
                    "--to", server.data_dir.parent / f"{name}-set.parquet")
+
+
+def train(server, name, spine=None, service=None):
+    """Creates a service of the whole group, with a baseline of the same name."""
+    service = service or name
+    server.granary("feature-service", "create", service, f"--with={name}")
+    save_set(server, service, service, spine or f'SELECT id, "at" AS cut FROM "{name}"')
+    server.granary("feature-service", "set-baseline", service, service)
 
 
 def check(server, name, *arguments):
@@ -194,7 +204,7 @@ def test_drift_is_found_where_it_was_put_and_not_between_random_halves(server, n
     assert drifted(check(server, name, "--written-since", since)) == ["dep_delay", "air_time", "distance", "carrier"]
     assert {"air_time", "carrier"} <= set(drifted(check(server, name))), "also among the good rows before"
 
-    server.granary("training-set", "delete", name)
+    server.granary("feature-service", "set-baseline", name, "--clear")
     assert check(server, name)["features"]["distance"]["training"] is None
 
 
@@ -210,15 +220,124 @@ def test_the_seasons_are_no_drift_but_another_unit_is(server, name):
         write(server, name, week.with_columns((polars.col("temp") - 32) / 1.8) if to_celsius else week)
         profile = check(server, name, "--written-since", since)
         assert drifted(profile) == ["temp"] * to_celsius
-        assert profile["features"]["temp"]["written_drift"]["psi"]["value"] > 0.2, "which a fixed threshold would report"
+        medians = [profile["features"]["temp"][side]["quantiles"][20] for side in ("written", "written_for_training")]
+        assert abs(medians[0] - medians[1]) > 10, "which a fixed threshold would report"
 
 
-def test_later_events_are_compared_if_nothing_was_written_since(server, name):
-    rows = polars.concat([people(500), people(500, at="2024-02-01T08:00:00Z", amount=numpy.full(500, 50.0))])
-    create(server, name, rows)
-    write(server, name, rows)
-    train(server, name, "\"at\" < '2024-02'")
-    assert drifted(check(server, name)) == ["amount"]
+def test_planted_faults_are_found_and_named(server, name):
+    rows = planted_faults.flights().sample(6_000, seed=1, shuffle=True).with_columns(at=polars.lit("2013-01-01T10:00:00Z"))
+    trained, others = planted_faults.healthy(rows.head(3_000)), rows.tail(3_000)
+    create(server, name, trained)
+    write(server, name, trained)
+    train(server, name)
+    write(server, name, planted_faults.healthy(others))
+    assert drifted(check(server, name)) == []
+    since = now()
+    write(server, name, planted_faults.faulty(others))
+    features = check(server, name, "--written-since", since)["features"]
+    sentences = {fault: features[fault]["written_drift"]["sentence"] for fault in planted_faults.FAULTS}
+    assert not {fault: it for fault, it in sentences.items() if not re.search(planted_faults.FAULTS[fault][2] or "^$", it)}
+    onset_us = check(server, name)["features"]["sentinel"]["written_drift"]["since_us"]
+    assert onset_us >= datetime.datetime.fromisoformat(since).timestamp() * 1e6, "the good load is not blamed"
+
+
+def test_a_table_that_is_written_again_has_not_drifted_unless_its_keys_have(server, name):
+    planes = polars.read_parquet(DATA / "planes.parquet").select(id="tailnum", at=polars.lit("2013-01-01T00:00:00Z"), seats="seats", model="model")
+    create(server, name, planes)
+    write(server, name, planes)
+    # Small planes fly more often.
+    train(server, name, f'SELECT id, "at" AS cut FROM "{name}", range(4) WHERE seats < 100 OR value = 0')
+    for rows in planes.filter(polars.col("seats") > 200), planes.filter(polars.col("seats") <= 200):
+        write(server, name, rows.with_columns(at=polars.lit("2013-02-01T00:00:00Z")))
+        assert drifted(check(server, name)) == []
+    write(server, name, planes.sample(100, seed=1).with_columns(polars.col("id").str.to_lowercase()))
+    assert "2.9% of the values have lower-case letters" in check(server, name)["features"]["id"]["written_drift"]["sentence"]
+
+
+def test_only_its_own_baseline_ends_the_alarm_of_a_version(server, name):
+    create(server, name, people(1))
+    write(server, name, people(300))
+    train(server, name)
+    changed = lambda hour: people(300, at=f"2024-02-01T{hour}:00:00Z", amount=numpy.full(300, 50.0))
+    write(server, name, changed(10))
+    other, spine = f"other-{name[-9:]}", f"""SELECT id, "at" AS cut FROM "{name}" WHERE amount = 50"""
+    train(server, name, spine, other)
+    write(server, name, changed(11))
+    verdicts = lambda *options: {it["feature_service"]: it["drifted"] for it in check(server, name, *options)["features"]["amount"]["drifts"]}
+    assert verdicts() == {f"{name}@1": True, f"{other}@1": False} and verdicts("--training-set", other) == {"": False}
+
+    set_baseline = lambda *arguments: server.run("feature-service", "set-baseline", *arguments).stderr
+    save_set(server, name, f"{other}-small", f"{spine} LIMIT 99")
+    server.granary("feature-service", "update", name, f"--with={name}:city")
+    assert "at least 100 rows" in set_baseline(f"{name}@1", f"{other}-small") and "does not have the features" in set_baseline(name, name)
+    assert "no feature" in set_baseline(other, other, f"--ignore={name}:amout")
+    assert f"is the baseline of {name}@1" in server.run("training-set", "delete", name, "--yes").stderr
+    assert not set_baseline(f"{name}@1", name, f"--ignore={name}:amount") and verdicts() == {f"{other}@1": False}
+    assert not set_baseline(f"{name}@1", other) and verdicts() == {f"{name}@1": False, f"{other}@1": False}
+    server.granary("training-set", "delete", name)
+
+    shutil.rmtree(next(server.data_dir.glob(f"offline/_granary/statistics/*/training-samples/{other}")))
+    assert (lost := check(server, name))["lost_baselines"] == [other] and not lost["passed"]
+
+
+def test_the_source_of_a_window_is_compared(server, name):
+    group = f"paid_{name[-8:]}"
+    create(server, group, people(1))
+    write(server, group, people(300))
+    server.output("define", f"CREATE FEATURE VIEW {group}_sums AS SELECT id, sum(amount) OVER last ('1h') AS total FROM {group} GROUP BY id")
+    train(server, f"{group}_sums", f'SELECT id, "at" AS cut FROM {group}')
+    write(server, group, people(300, amount=numpy.full(300, 50.0), city=["Oslo"] * 300))
+    features = check(server, group)["features"]
+    assert features["amount"]["written_drift"]["drifted"] and not features["city"]["drifts"]
+
+
+def test_a_report_is_about_one_period(server, name):
+    create(server, name, people(1))
+    server.granary("feature-group", "expect", name, "nulls(amount) <= 1%")
+    write(server, name, people(5_000))
+    train(server, name)
+    write(server, name, people(300, amount=[None] * 30 + [float(it % 10) for it in range(270)]))
+    for options, puts, state in ((), 300, "failed"), (("--written-since=1h",), 5_300, "passed"):
+        profile = check(server, name, *options)
+        (rule,), written = profile["expectations"].values(), profile["features"]["amount"]["written"]
+        assert (rule["state"], written["rows"], written["null_share"]) == (state, puts, 30 / puts)
+        assert f"30 of {puts} puts" in rule["observed"] and drifted(profile) == ["amount"] * (state == "failed")
+
+
+def read_service(server, service, ids):
+    server.output("get-features", f"--service={service}", *(f"id={it}" for it in ids))
+
+
+def test_each_service_is_judged_by_its_own_reads(server, name):
+    create(server, name, people(1))
+    write(server, name, people(600), "ingest")
+    bonn, graz = f"bonn-{name[-9:]}", f"graz-{name[-9:]}"
+    for service, city in (bonn, "Bonn"), (graz, "Graz"):
+        train(server, name, f"""SELECT id, "at" AS cut FROM "{name}" WHERE city = '{city}'""", service)
+    verdicts = lambda: {it["feature_service"]: it["drifted"] for it in check(server, name)["features"]["city"]["drifts"]}
+    server.output("batch-get", name, *range(600))
+    assert verdicts() == {f"{bonn}@1": False, f"{graz}@1": False}, "a job that reads all records is no drift"
+    for service in bonn, graz:
+        read_service(server, service, range(0, 600, 2))
+    assert verdicts() == {f"{bonn}@1": False, f"{graz}@1": True}
+
+
+def test_one_new_record_does_not_make_a_group_fresh(server, name):
+    ago = lambda days: (datetime.datetime.now(datetime.timezone.utc) - datetime.timedelta(days)).strftime("%FT%TZ")
+    create(server, name, people(1))
+    server.granary("feature-group", "expect", name, "freshness <= 1h", "freshness(95%) <= 1d", "freshness(100%) <= 41d")
+    server.granary("feature-service", "create", name, f"--with={name}", "--look-back=35d")
+    write(server, name, polars.concat([people(1, at=ago(0)), people(199, 1, ago(30)), people(100, 200, ago(40))]), "ingest")
+    read_service(server, name, [*range(350), *[999] * 50])
+    profile = check(server, name)
+    assert [it["state"] for it in profile["expectations"].values()] == ["passed", "failed", "passed"]
+    assert "but half of the online records are at least 30days" in profile["expectations"]["freshness <= 1h"]["observed"]
+    assert (profile["records"]["sampled_records"], profile["records"]["is_sample"]) == (300, False)
+    (served,) = profile["served"]
+    assert [served["age_percentiles_seconds"][it] // 86_400 for it in (0, 50, 100)] == [0, 30, 30]
+    # The router repeats the part of a read that takes too long.
+    error = (served["sampled_reads"] - 400) / 400
+    assert [served["not_found_share"], served["expired_share"]] == pytest.approx([0.25, 0.25], abs=error)
 
 
 def test_served_values_are_compared_with_training(server, name):
@@ -347,4 +466,5 @@ def test_the_compactor_exports_drift_and_expectations(tmp_path):
 
         wait_until(lambda: is_above("granary_expectation_failed", 0), 120, "the failed expectation")
         wait_until(lambda: is_above('granary_feature_drift_ratio{feature="amount",[^}]*"written"}', 1), 120, "the drift")
+        wait_until(lambda: is_above('granary_data_quality_service_findings{[^}]*"orders@1"}', 0), 30, "the series of the alert")
         assert server.metric("granary_compactor_statistics_failures_total") == 0

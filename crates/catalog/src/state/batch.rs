@@ -86,6 +86,7 @@ pub(super) fn changes_definitions(command: &Command) -> bool {
         Command::RegisterNode(_)
         | Command::CreateShards(_)
         | Command::Membership(_)
+        | Command::SetBaseline(_)
         | Command::PutPolicy(_)
         | Command::DeletePolicy(_)
         | Command::DropFeatureGroup(_)

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use granary_proto::convert::expression_from_wire;
-use granary_proto::internal::{CreateService, DefineService, DeleteService, ServiceInfo, UpdateService};
+use granary_proto::internal::{CreateService, DefineService, DeleteService, ServiceInfo, SetBaseline, UpdateService};
 use granary_proto::{signature, v1};
 use granary_types::computed::REQUEST;
 use granary_types::feature_group::check_name;
@@ -36,7 +36,8 @@ impl CatalogState {
         let request =
             command.request.as_ref().ok_or_else(|| Error::invalid("a feature service needs a description"))?;
         let selections = self.resolve_selections(&request.selections)?;
-        let first = ServiceVersion { version: 1, created_at_ms: command.now_ms, selections, statement: None };
+        let first =
+            ServiceVersion { version: 1, created_at_ms: command.now_ms, selections, statement: None, baseline: None };
         self.add_service(&request.name, &request.description, first)
     }
 
@@ -47,8 +48,13 @@ impl CatalogState {
         self.check_variables(&statement, &selections)?;
         let Some(mut service) = self.services.get(name).map(|service| FeatureService::clone(service)) else {
             let version = self.definitions.pruned_services.get(name).map_or(1, |last| last.saturating_add(1));
-            let first =
-                ServiceVersion { version, created_at_ms: now_ms, selections, statement: Some(Arc::new(statement)) };
+            let first = ServiceVersion {
+                version,
+                created_at_ms: now_ms,
+                selections,
+                statement: Some(Arc::new(statement)),
+                baseline: None,
+            };
             return self.add_service(name, "", first).map(drop);
         };
         add_version(&mut service, selections, Some(Arc::new(statement)), now_ms)?;
@@ -117,6 +123,18 @@ impl CatalogState {
             }
         }
         self.change_service(service)
+    }
+
+    /// Sets or removes the baseline of a version, and describes that version.
+    pub(super) fn set_baseline(&mut self, command: &SetBaseline) -> Result<v1::FeatureService, Error> {
+        let mut service = FeatureService::clone(self.live_service(&command.feature_service)?);
+        let is_meant =
+            |it: &ServiceVersion| (it.version, it.created_at_ms) == (command.version, command.version_created_at_ms);
+        let deleted = || Error::new(ErrorKind::NotFound, "the version of the feature service was deleted");
+        let index = service.versions.iter().position(is_meant).ok_or_else(deleted)?;
+        service.versions[index].baseline = command.baseline.clone().map(Arc::new);
+        let described = service.describe(&service.versions[index], |id| self.groups.get(&id));
+        self.change_service(service).map(|_| described)
     }
 
     /// Deletes a service, or one of its older versions.
@@ -304,7 +322,7 @@ fn add_version(
     let version = newest.version.checked_add(1);
     let version = version.ok_or_else(|| Error::new(ErrorKind::LimitExceeded, "service versions are used up"))?;
     let created_at_ms = now_ms.max(newest.created_at_ms);
-    service.versions.push(ServiceVersion { version, created_at_ms, selections, statement });
+    service.versions.push(ServiceVersion { version, created_at_ms, selections, statement, baseline: None });
     Ok(())
 }
 

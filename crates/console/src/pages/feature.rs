@@ -3,24 +3,20 @@
 use granary_auth::{Action, Resource};
 use granary_catalog::ServiceSelection;
 use granary_proto::internal::{Timeline, TimelinePoint};
-use granary_proto::v1::{Distribution, Drift, DriftMeasure, FeatureProfile, SavedTrainingSet};
+use granary_proto::v1::{Distribution, FeatureProfile, SavedTrainingSet};
 use granary_types::{Error, Feature, FeatureGroup};
 use maud::{Markup, html};
 
 use super::services::visible_services;
-use super::{drift_badge, find_feature, group};
+use super::{drift_badge, find_feature, group, monitoring};
 use crate::Visit;
-use crate::charts::{distribution, over_time, series};
-use crate::format::{ESTIMATE_LEGEND, MAX, MEDIAN, MIN, P05, P95, count, null_share, number, quantile, time};
-use crate::layout::{
-    Page, Section, badge, group_link, muted, service_url, sql_url, table, tag_badges, training_set_link,
-};
+use crate::charts::{distribution, over_time, series, written_then_and_now};
+use crate::format::{ESTIMATE_LEGEND, MAX, MEDIAN, MIN, P05, P95, count, null_share, quantile, time};
+use crate::layout::{Page, Section, group_link, service_url, sql_url, table, tag_badges, training_set_link};
 
 const HOUR_US: i64 = 3_600_000_000;
 /// A history of fewer days is shown by the hour.
 const DAYS_MIN: usize = 4;
-const WRITTEN_LEGEND: &str =
-    "Written are the puts that are compared with the training set, or else those of the 24 hours up to the last write.";
 
 pub(crate) async fn show(visit: &Visit, group: &str, name: &str) -> Result<Page, Error> {
     let group = visit.group(Action::ReadHistory, group).await?;
@@ -42,17 +38,10 @@ pub(crate) async fn show(visit: &Visit, group: &str, name: &str) -> Result<Page,
             (feature.type_name()) @if let Some(description) = &feature.description { " · " (description) }
             (tag_badges(&feature.parameters))
         }
+        (drift(&profile))
         (group::freshness(visit, &group, &all))
         (missing_values(&timeline, feature))
-        .columns {
-            section {
-                h2 { "Distribution" }
-                (distribution(&profile).unwrap_or_else(|| html! {
-                    p.muted { "There is none to show. Statistics have no identifiers, event times or collections." }
-                }))
-            }
-            section { h2 { "Drift" } (drift(&profile)) (figures(&profile)) }
-        }
+        (distributions(&profile, &crate::period(&all)))
         (history(visit, &group, feature, &profile, &timeline))
         .columns { (group::expectations(&group, &all, Some(feature))) (users) }
     };
@@ -111,27 +100,40 @@ fn missing_values(timeline: &Timeline, feature: &Feature) -> Markup {
 }
 
 fn drift(profile: &FeatureProfile) -> Markup {
-    if profile.training.is_none() {
-        return html! { p.muted { "No saved training set has this feature." } };
+    html! {
+        section.bad[profile.has_drifted()] {
+            h2 { "Drift" }
+            @for drift in &profile.drifts { p { (drift_badge(profile, Some(drift))) " " (monitoring::comparison(drift)) } }
+            @if !profile.drifts.is_empty() {
+            } @else if profile.training_set.is_empty() {
+                p.muted { "No baseline of a feature service has this feature." }
+            } @else {
+                p.muted { "Not compared: that takes 100 rows on both sides, and a baseline that does not ignore the feature." }
+            }
+        }
     }
-    let sides = [profile.written_drift, profile.served_drift];
-    type Measure = fn(Drift) -> Option<DriftMeasure>;
-    let measures: [(&str, Measure); 3] =
-        [("PSI", |it| it.psi), ("Distance", |it| it.distance), ("Increase of nulls", |it| it.null_increase)];
-    let cell = |DriftMeasure { value, threshold }| {
-        let text = number((value * 100.0).round() / 100.0 + 0.0);
-        html! { @if value > threshold { (badge(false, &text)) } @else { (text) } (muted(format!(" {} {threshold:.2}", if value > threshold { ">" } else { "≤" }))) }
-    };
-    let rows = html! {
-        tr { th scope="row" { "Result" } @for side in &sides { td { (drift_badge(profile, side.as_ref())) } } }
-        @for (name, measure) in measures.into_iter().filter(|(_, measure)| sides.into_iter().flatten().any(|it| measure(it).is_some())) {
-            tr { th scope="row" { (name) } @for side in sides { td.nowrap { @if let Some(it) = side.and_then(measure) { (cell(it)) } } } }
+}
+
+/// Written values beside the puts from before the training, and served values beside the rows of the training set.
+fn distributions(profile: &FeatureProfile, period: &str) -> Markup {
+    let written = written_then_and_now(profile);
+    let served = FeatureProfile { written: None, ..profile.clone() };
+    let section = |title: &str, shown: &FeatureProfile, about: &str, training: &str| {
+        html! {
+            section {
+                h2 { (title) }
+                p.muted { (about) @if shown.training.is_some() { " Training means " (training) " " (training_set_link(&shown.training_set)) "." } }
+                @if let Some(chart) = distribution(shown) { (chart) }
+                (figures(shown))
+            }
         }
     };
-    html! {
-        p { "Compared with training set " (training_set_link(&profile.training_set)) ". Next to each measure is its threshold. The distance is in standard deviations." }
-        (table("Drift", &["Measure", "written", "served"], rows))
-    }
+    let reads = if profile.served.is_some() {
+        "A sample of the reads of all readers."
+    } else {
+        "No read was sampled in the last day."
+    };
+    html! { .columns { (section("Written values", &written, period, "the puts behind")) (section("Served values", &served, reads, "the rows of")) } }
 }
 
 fn figures(profile: &FeatureProfile) -> Markup {
@@ -162,7 +164,7 @@ fn figures(profile: &FeatureProfile) -> Markup {
             tr { th scope="row" { (name) } @for (_, distribution) in series(profile) { td.nowrap { (figure(distribution).unwrap_or_default()) } } }
         }
     };
-    let legend = html! { p.muted { (WRITTEN_LEGEND) " " (ESTIMATE_LEGEND) } };
+    let legend = html! { p.muted { (ESTIMATE_LEGEND) } };
     html! { @if header.len() > 1 { br; (table("Figures", &header, rows)) (legend) } }
 }
 
@@ -178,7 +180,7 @@ fn history(
         period => period == "hour",
     };
     let (points, period_us) = if is_hourly { (&timeline.hours, HOUR_US) } else { (&timeline.days, 24 * HOUR_US) };
-    let mut charts = over_time(points, period_us, feature.ordinal.0.into(), profile.training.as_ref());
+    let mut charts = over_time(points, period_us, feature.ordinal.0.into(), profile.written_for_training.as_ref());
     if feature.ordinal == group.event_time {
         charts.drain(..charts.len().saturating_sub(1));
     }
@@ -196,7 +198,7 @@ fn history(
                     " · " a href=(sql_url(&sql)) { "All hours in SQL" } ", which says where they are estimates"
                 }
                 .columns { @for (title, chart) in charts { div { p.muted { (title) } (chart) } } }
-                p.legend { span.written { "written" } @if profile.training.is_some() { span.training { "training set" } } }
+                p.legend { span.written { "written" } @if profile.written_for_training.is_some() { span.training { "written before training" } } }
             }
         }
     }

@@ -7,7 +7,7 @@ use granary_proto::v1::{FeatureGroupProfile, FeatureProfile};
 use granary_types::{Error, Feature, FeatureGroup};
 use maud::{Markup, html};
 
-use super::{drift_badge, expectation_badge, heading, lineage, record, runs, view};
+use super::{drift_badge, expectation_badge, heading, lineage, monitoring, record, runs, view};
 use crate::Visit;
 use crate::charts::small_histogram;
 use crate::format::{ESTIMATE_LEGEND, age, count, duration, null_share, typical_values};
@@ -27,10 +27,11 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Result<Page, Error> {
         (heading(visit, &group))
         (runs)
         @match &profile {
-            Ok(profile) => (freshness(visit, &group, profile)),
+            Ok(profile) => { (monitoring::drift_of_group(profile)) (freshness(visit, &group, profile)) (monitoring::ages(crate::age_rows(profile, visit.now_us()))) },
             Err(error) => section.bad { p { "There are no statistics to show: " (error) "." } },
         }
         (record::form(&group, ""))
+        @if let Ok(profile) = &profile { p.muted { (crate::period(profile)) } }
         (features(visit, &group, profile.as_ref().ok()))
         @if let Ok(profile) = &profile { (expectations(&group, profile, None)) }
         (lineage)
@@ -53,6 +54,7 @@ pub(super) fn freshness(visit: &Visit, group: &FeatureGroup, profile: &FeatureGr
     };
     facts([
         ("Newest event", ago(profile.newest_event_us)),
+        ("Median online record", ago(profile.records.as_ref().and_then(|it| it.percentiles_us.get(50).copied()))),
         ("Last write", ago(profile.last_write_us)),
         ("Events in the history", events),
         ("Online records", html! { (online) }),
@@ -95,10 +97,10 @@ fn features(visit: &Visit, group: &FeatureGroup, profile: Option<&FeatureGroupPr
                     }
                 }
             }
-            @if profiles.values().any(|profile| profile.training.is_some()) {
-                p.legend { span.written { "written" } span.training { "training set" } }
+            @if profiles.values().any(|profile| !profile.training_set.is_empty()) {
+                p.legend { span.written { "written" } span.training { "written before training" } }
             } @else if profile.is_some() && group.offline.is_some() {
-                p.muted { "To see drift, save a training set of these features with " code { "granary training-set --name" } "." }
+                p.muted { "To see drift, give a feature service a baseline with " code { "granary feature-service set-baseline" } "." }
             }
         }
     }
@@ -118,8 +120,8 @@ fn feature_row(group: &FeatureGroup, feature: &Feature, profile: Option<&Feature
                 @else if feature.ordinal == group.event_time { (muted("event time")) }
                 @else if let Some(shown) = shown { (typical_values(shown)) }
             }
-            td { @if let Some(profile) = profile { (drift_badge(profile, profile.written_drift.as_ref())) } }
-            td { @if let Some(profile) = profile { (drift_badge(profile, profile.served_drift.as_ref())) } }
+            td { @if let Some(profile) = profile { (drift_badge(profile, profile.worst_drifts()[0])) } }
+            td { @if let Some(profile) = profile { (drift_badge(profile, profile.worst_drifts()[1])) } }
         }
     }
 }

@@ -11,10 +11,9 @@ use granary_types::{Error, FeatureGroup};
 use maud::{Markup, html};
 
 use crate::Visit;
-use crate::format::{age, count, counted, null_share};
+use crate::format::{age, count, counted, duration, null_share};
 use crate::layout::{
     Page, Section, badge, feature_link, group_link, matches, muted, paginate, search_form, table, tag_badges,
-    training_set_link,
 };
 
 /// The most findings, and the most matching features of a group, that are listed.
@@ -114,16 +113,9 @@ fn findings(rows: &[Row]) -> Markup {
         let failed = profile.expectations.iter().filter(|result| result.state() == ExpectationState::Failed);
         failed.map(|result| html! { (group_link(&profile.feature_group)) ": " code { (result.expectation) } " has failed: " (result.observed) })
     });
-    let drifted = profiles().flat_map(|profile| {
-        profile.features.iter().filter(|feature| feature.has_drifted()).map(|feature| {
-            html! {
-                (group_link(&profile.feature_group)) ": " (feature_link(&profile.feature_group, &feature.name))
-                " has drifted since training set " (training_set_link(&feature.training_set))
-                @for (source, drift) in feature.comparisons().filter(|(_, drift)| drift.drifted) { " " (muted(format!("({source}: {})", drift.summary()))) }
-            }
-        })
-    });
-    let all: usize = profiles().map(|profile| profile.failed_count() + profile.drifted_count()).sum();
+    let drifted = profiles().flat_map(super::monitoring::findings);
+    let all: usize =
+        profiles().map(|profile| profile.failed_count() + profile.drifted_count() + profile.lost_baselines.len()).sum();
     html! {
         @if all > 0 {
             section.bad {
@@ -162,13 +154,16 @@ fn table_row(visit: &Visit, Row { group, profile }: &Row) -> Markup {
 
 fn statistics_cells(visit: &Visit, group: &FeatureGroup, profile: &FeatureGroupProfile) -> Markup {
     let nulls = profile.features.iter().filter_map(|feature| Some((feature, feature.written.as_ref()?)));
-    let is_compared = profile.features.iter().any(|feature| feature.comparisons().next().is_some());
+    let is_compared = profile.features.iter().any(|feature| !feature.drifts.is_empty());
     let passed = profile.expectations.iter().filter(|result| result.state() == ExpectationState::Passed).count();
     html! {
         td {
             @match profile.newest_event_us {
                 Some(newest_us) => (age(newest_us, visit.now_us())),
                 None => (muted(if group.offline.is_some() { "none" } else { "no offline store" })),
+            }
+            @if let Some(seconds) = profile.records.as_ref().and_then(|it| it.age_seconds(50, visit.now_us())) {
+                br; span.nowrap { (muted(format!("median record: {}", duration(seconds)))) }
             }
         }
         td { (count(profile.rows)) }

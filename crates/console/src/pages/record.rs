@@ -128,7 +128,7 @@ pub(super) fn values(
                 td { @match &value { Some(value) => code { (shortened(&value.text())) }, None => (muted("null")) } }
                 td { @if let Some(profile) = profile { (how_usual(value.as_ref().map_or(Observed::Null, ValueRef::observed), profile)) } }
                 td.nowrap { @if let Some(reference) = reference { (typical_values(reference)) } }
-                td { @if let Some(profile) = profile.filter(|it| it.has_drifted()) { (drift_badge(profile, profile.comparisons().map(|(_, it)| it).find(|it| it.drifted))) } }
+                td { @if let Some(profile) = profile.filter(|it| it.has_drifted()) { (drift_badge(profile, profile.findings().next())) } }
             }
         }
     };

@@ -12,8 +12,8 @@ use granary_types::ttl::is_fresh;
 use granary_types::{Error, ErrorKind, Feature, FeatureGroup};
 use maud::{Markup, html};
 
-use super::lineage;
 use super::record::values;
+use super::{lineage, monitoring};
 use crate::Visit;
 use crate::format::{age, count, duration, shortened};
 use crate::layout::{
@@ -90,9 +90,11 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Result<Page, Error> {
             .collect::<Vec<_>>(),
     )
     .await;
+    let monitoring = Box::pin(monitoring::of_service(visit, name, version)).await;
     let lineage = lineage::section(visit, &format!("{name}@{}", version.version), LineageNode::SERVICE).await;
     let body = html! {
         (heading(service, version.version))
+        (monitoring)
         form {
             @for key in keys { label { (key) input name={ "key." (key) } value=(visit.parameter(&format!("key.{key}"))); } }
             label { "Version" select name="version" { @for other in &service.versions { option selected[other == version] { (other.version) } } } }

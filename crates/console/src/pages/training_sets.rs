@@ -99,9 +99,9 @@ fn describe(visit: &Visit, set: &SavedTrainingSet, profiles: &Profiles) -> Marku
 
 fn join_row(set: &SavedTrainingSet, join: &JoinedFeatureGroup, profile: Option<&FeatureGroupProfile>) -> Markup {
     let (group, features) = (&join.feature_group, profile.iter().flat_map(|profile| &profile.features));
-    let compared: Vec<_> =
-        features.filter(|it| it.training_set == set.name && it.comparisons().next().is_some()).collect();
-    let drifted: Vec<_> = compared.iter().filter(|feature| feature.has_drifted()).collect();
+    let compared: Vec<_> = features.filter(|it| it.drifts.iter().any(|drift| drift.training_set == set.name)).collect();
+    let drifted: Vec<_> =
+        compared.iter().filter(|feature| feature.findings().any(|drift| drift.training_set == set.name)).collect();
     html! {
         tr {
             th scope="row" { (group_link(group)) }

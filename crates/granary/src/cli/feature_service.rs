@@ -4,12 +4,13 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use clap::Subcommand;
+use clap::builder::NonEmptyStringValueParser;
 use granary_proto::convert::value_from_wire;
 use granary_proto::signature::given_name;
 use granary_proto::v1::value::Kind;
 use granary_proto::v1::{
     CreateFeatureServiceRequest, DeleteFeatureServiceRequest, DescribeFeatureServiceRequest, FeatureOutput,
-    FeatureSelection, FeatureService, ListFeatureServicesRequest, UpdateFeatureServiceRequest,
+    FeatureSelection, FeatureService, ListFeatureServicesRequest, SetBaselineRequest, UpdateFeatureServiceRequest,
 };
 use serde_json::json;
 
@@ -57,6 +58,24 @@ Examples:
         #[arg(long, value_name = "TEXT")]
         description: Option<String>,
     },
+    /// Make a saved training set the baseline of a version, against which drift is measured
+    #[command(
+        after_help = "Example:\n  granary feature-service set-baseline fraud@1 fraud-q1 --ignore users:days_since_signup"
+    )]
+    SetBaseline {
+        /// Name of the feature service
+        #[arg(value_name = "NAME[@VERSION]")]
+        service: ServiceArg,
+        /// Name of a training set with the features of that version
+        #[arg(required_unless_present = "clear", value_parser = NonEmptyStringValueParser::new())]
+        training_set: Option<String>,
+        /// A feature that may drift; can be repeated
+        #[arg(long, value_name = "GROUP:FEATURE")]
+        ignore: Vec<String>,
+        /// Remove the baseline
+        #[arg(long, conflicts_with_all = ["training_set", "ignore"])]
+        clear: bool,
+    },
     /// Describe a version of a feature service, by default the current version
     Describe {
         /// Name of the feature service
@@ -90,6 +109,11 @@ pub(super) async fn run(context: &Context, command: FeatureServiceCommand) -> an
         }
         FeatureServiceCommand::Describe { service: ServiceArg { name, version } } => {
             store.describe_feature_service(DescribeFeatureServiceRequest { name, version }).await
+        }
+        FeatureServiceCommand::SetBaseline { service: ServiceArg { name, version }, training_set, ignore, .. } => {
+            let training_set = training_set.unwrap_or_default();
+            let request = SetBaselineRequest { feature_service: name, version, training_set, ignored_features: ignore };
+            context.client.query.clone().set_baseline(request).await
         }
         FeatureServiceCommand::List { contains } => return list(context, contains.unwrap_or_default()).await,
         FeatureServiceCommand::Delete { service } => return delete(context, service).await,
@@ -155,6 +179,10 @@ fn to_text(service: &FeatureService) -> String {
     );
     if !service.description.is_empty() {
         about.push_str(&format!("description  {}\n", service.description));
+    }
+    if let Some(baseline) = &service.baseline {
+        about.push_str(&format!("baseline     {} (set {})\n", baseline.training_set, time_text(baseline.set_at_ms)));
+        about.extend(baseline.ignored_features.iter().map(|feature| format!("may drift    {feature}\n")));
     }
     for (key, value) in service.tags.iter().collect::<BTreeMap<_, _>>() {
         about.push_str(&format!("tag          {key}={value}\n"));
@@ -233,6 +261,7 @@ pub(super) fn to_json(service: &FeatureService) -> serde_json::Value {
         "current_version": service.current_version,
         "versions": service.versions,
         "description": service.description,
+        "baseline": service.baseline,
         "tags": service.tags,
         "features": ordered_features(service),
         "sql": service.statement.as_ref().map(|statement| &statement.sql),

@@ -6,7 +6,7 @@ use clap::Args;
 use granary_ingest::LocalZone;
 use granary_proto::v1::update_feature_group_request::Change;
 use granary_proto::v1::{
-    DescribeFeatureGroupRequest, Distribution, Drift, DriftMeasure, ExpectationResult, ExpectationState, Expectations,
+    DescribeFeatureGroupRequest, Distribution, Drift, ExpectationResult, ExpectationState, Expectations,
     FeatureGroupProfile, FeatureProfile, ProfileRequest, UpdateFeatureGroupRequest,
 };
 use granary_runtime::Runtime;
@@ -23,7 +23,7 @@ use crate::output;
 Rules about one record are counted, or refuse it if they end with `else refuse`:
   amount is not null     amount >= 0     amount <= 9999     amount between 0 and 9999     country in (DE, FR)
 Rules about many records are reported:
-  nulls(amount) <= 5%     new_categories(country) <= 5%     freshness <= 10m
+  nulls(amount) <= 5%     new_categories(country) <= 5%     freshness <= 10m     freshness(95%) <= 1d
 
 Example:
   granary feature-group expect orders 'amount is not null else refuse' 'freshness <= 10m'")]
@@ -49,11 +49,11 @@ Examples:
 pub(crate) struct CheckArgs {
     /// Name of the feature group
     name: String,
-    /// Compare with this saved training set [default: for each feature the newest one that has it]
+    /// Compare with this saved training set [default: the baselines of all feature services]
     #[arg(long, value_name = "NAME")]
     training_set: Option<String>,
     /// Judge the rows written since a time such as 2026-01-31T08:30:00Z, or 15m for so long ago [default: those of the 24
-    /// hours up to the last write]
+    /// hours up to the last write, after the oldest training set]
     #[arg(long, value_name = "TIME", value_parser = TimeArg::parse)]
     written_since: Option<TimeArg>,
 }
@@ -118,18 +118,18 @@ pub(super) async fn check(
     let problems: Vec<String> = failed
         .map(|result| format!("`{}` has failed", result.expectation))
         .chain(drifted.map(|feature| format!("{} has drifted", feature.name)))
+        .chain(profile.lost_baselines.iter().map(|set| format!("the warehouse has lost the baseline {set}")))
         .collect();
     if problems.is_empty() { Ok(()) } else { Err(CheckFailed(problems).into()) }
 }
 
 fn to_text(profile: &FeatureGroupProfile) -> String {
-    let mut text =
-        format!("{}: {} events, of which {} puts are recent", profile.feature_group, profile.rows, profile.recent_rows);
+    let mut text = format!("{}: {} events", profile.feature_group, profile.rows);
     if let Some(newest_us) = profile.newest_event_us {
         text += &format!("; the newest event time is {}", time_text((newest_us / 1_000).max(0).cast_unsigned()));
     }
     let features: Vec<_> = profile.features.iter().map(feature_row).collect();
-    text += "\n\n";
+    text += &format!("\n{}\n\n", granary_console::period(profile));
     text += &output::table(
         &["feature", "nulls", "values (5%, median, 95%)", "training set", "written", "served"],
         &features,
@@ -139,6 +139,15 @@ fn to_text(profile: &FeatureGroupProfile) -> String {
     }
     if profile.reverted_rows > 0 {
         text += &format!("{} rows that were reverted, or written by a revert, are left out.\n", profile.reverted_rows);
+    }
+    for feature in &profile.features {
+        let line =
+            |it: &Drift| format!("\n{}, {}, for {}: {}\n", feature.name, it.source(), it.baseline_name(), it.sentence);
+        text.extend(feature.findings().map(line));
+    }
+    let ages = granary_console::age_rows(profile, profile.computed_at_us);
+    if !ages.is_empty() {
+        text += &format!("\n{}", output::table(&granary_console::AGE_COLUMNS, &ages));
     }
     let row = |result: &ExpectationResult| {
         vec![result.expectation.clone(), state_name(result).to_owned(), result.observed.clone()]
@@ -150,9 +159,9 @@ fn to_text(profile: &FeatureGroupProfile) -> String {
             &profile.expectations.iter().map(row).collect::<Vec<_>>(),
         );
     }
-    if profile.features.iter().all(|feature| feature.training.is_none()) {
-        text += "\nDrift was not checked: no training set of this group is saved (`granary training-set --name`).\n";
-    } else if profile.features.iter().all(|feature| feature.comparisons().next().is_none()) {
+    if profile.features.iter().all(|feature| feature.training_set.is_empty()) {
+        text += "\nDrift was not checked: no service of this group has a baseline (`granary feature-service set-baseline`).\n";
+    } else if profile.features.iter().all(|feature| feature.drifts.is_empty()) {
         text += "\nDrift was not checked: it takes 100 rows in the training set, and 100 that were written or served since.\n";
     }
     if !profile.unreachable_nodes.is_empty() {
@@ -162,22 +171,15 @@ fn to_text(profile: &FeatureGroupProfile) -> String {
 }
 
 fn feature_row(feature: &FeatureProfile) -> Vec<String> {
-    let drift = |drift: &Option<Drift>| match drift {
-        Some(drift) => format!("{} ({})", if drift.drifted { "DRIFTED" } else { drift.verdict() }, drift.summary()),
-        None if feature.training.is_some() => "too few rows".to_owned(),
-        None => String::new(),
-    };
+    let [written, served] = feature.worst_drifts().map(|drift| match drift {
+        Some(drift) => if drift.drifted { "DRIFTED" } else { drift.verdict() }.to_owned(),
+        None if feature.training_set.is_empty() => String::new(),
+        None => "not compared".to_owned(),
+    });
     let nulls = feature.written.as_ref().map(granary_console::null_share);
     let values = feature.written.as_ref().map(granary_console::typical_values);
     let (name, set) = (feature.name.clone(), feature.training_set.clone());
-    vec![
-        name,
-        nulls.unwrap_or_default(),
-        values.unwrap_or_default(),
-        set,
-        drift(&feature.written_drift),
-        drift(&feature.served_drift),
-    ]
+    vec![name, nulls.unwrap_or_default(), values.unwrap_or_default(), set, written, served]
 }
 
 fn state_name(result: &ExpectationResult) -> &'static str {
@@ -203,11 +205,6 @@ fn to_json(profile: &FeatureGroupProfile) -> serde_json::Value {
             "frequent_values": frequent.collect::<Vec<_>>(),
         })
     };
-    let measure = |it: DriftMeasure| json!({ "value": it.value, "threshold": it.threshold });
-    let drift = |it: Drift| {
-        let [psi, distance, null_increase] = [it.psi, it.distance, it.null_increase].map(|one| one.map(measure));
-        json!({ "drifted": it.drifted, "psi": psi, "distance": distance, "null_increase": null_increase })
-    };
     let feature = |it: &FeatureProfile| {
         json!({
             "name": it.name,
@@ -215,17 +212,23 @@ fn to_json(profile: &FeatureGroupProfile) -> serde_json::Value {
             "served": it.served.as_ref().map(distribution),
             "training": it.training.as_ref().map(distribution),
             "training_set": it.training_set,
-            "written_drift": it.written_drift.map(drift),
-            "served_drift": it.served_drift.map(drift),
+            "written_for_training": it.written_for_training.as_ref().map(distribution),
+            "written_drift": it.worst_drifts()[0],
+            "served_drift": it.worst_drifts()[1],
+            "drifts": it.drifts,
         })
     };
     let expectation = |it: &ExpectationResult| json!({ "expectation": it.expectation, "state": state_name(it), "observed": it.observed });
     json!({
         "feature_group": profile.feature_group,
-        "passed": profile.drifted_count() + profile.failed_count() == 0,
+        "passed": profile.drifted_count() + profile.failed_count() + profile.lost_baselines.len() == 0,
         "table_version": profile.table_version,
         "rows": profile.rows,
         "recent_rows": profile.recent_rows,
+        "written_since_us": profile.written_since_us,
+        "lost_baselines": profile.lost_baselines,
+        "records": profile.records,
+        "served": profile.served,
         "reverted_rows": profile.reverted_rows,
         "newest_event_us": profile.newest_event_us,
         "last_write_us": profile.last_write_us,

@@ -396,7 +396,7 @@ impl Clients {
 
 pub(crate) fn read(record: &str, level: ReadLevel) -> ShardReadRequest {
     let record = Bytes::copy_from_slice(record.as_bytes());
-    let key = RecordKey { is_view: false, slot: SLOT, epoch: EPOCH, feature_group: 1, record, look_back_seconds: 0 };
+    let key = RecordKey { slot: SLOT, epoch: EPOCH, feature_group: 1, record, ..RecordKey::default() };
     ShardReadRequest { shard: SHARD.0, keys: vec![key], level: level.into(), ..Default::default() }
 }
 

@@ -265,12 +265,11 @@ pub(crate) fn statuses(outcomes: &[WriteOutcome]) -> Vec<Status> {
 
 pub(crate) fn key(record: &str) -> RecordKey {
     RecordKey {
-        is_view: false,
         slot: SLOT,
         epoch: EPOCH,
         feature_group: 1,
         record: Bytes::copy_from_slice(record.as_bytes()),
-        look_back_seconds: 0,
+        ..RecordKey::default()
     }
 }
 

@@ -5,6 +5,7 @@
 //! previous block needed. A block that does not fit is joined again in halves.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
 use arrow::array::{ArrayRef, RecordBatch};
 use arrow::datatypes::{DataType, Schema};
@@ -237,6 +238,7 @@ impl JoinedBlock {
                     }
                 }
                 let features = join.finish()?;
+                history.oldest_joined_us.fetch_min(features.oldest_event_us, Relaxed);
                 reserve(finished, features.memory_bytes())?;
                 finished.push(features);
             }

@@ -96,18 +96,24 @@ impl<'a> GroupJoin<'a> {
         check_retention(self.spec, &self.lookups, &newest)?;
         check_updates(self.spec, &self.lookups)?;
         check_ties(self.spec, &self.lookups, &newest)?;
-        let record = |lookup: usize| {
+        let mut oldest_event_us = i64::MAX;
+        let mut record = |lookup: usize| {
             let candidate =
                 newest.of(lookup).filter(|it| is_served(self.spec, &it.event, self.lookups.cut_off(lookup)))?;
+            oldest_event_us = oldest_event_us.min(candidate.event.version.event_time.micros());
             Some((candidate.batch as usize, candidate.row as usize))
         };
         let null = (newest.batches.len(), 0);
-        let rows = self.lookups.of_rows().map(|lookup| lookup.and_then(record).unwrap_or(null)).collect();
+        let rows = self.lookups.of_rows().map(|lookup| lookup.and_then(&mut record).unwrap_or(null)).collect();
         let column = |(index, field): (usize, &Arc<Field>)| {
             let arrays = newest.batches.iter().map(|batch| Arc::clone(batch.column(index)));
             arrays.chain([new_null_array(field.data_type(), 1)]).collect()
         };
-        Ok(JoinedFeatures { columns: self.schema.fields().iter().enumerate().map(column).collect(), rows })
+        Ok(JoinedFeatures {
+            columns: self.schema.fields().iter().enumerate().map(column).collect(),
+            rows,
+            oldest_event_us,
+        })
     }
 }
 
@@ -197,6 +203,8 @@ pub(super) struct JoinedFeatures {
     columns: Vec<Vec<ArrayRef>>,
     /// For each row of the spine, the array and the row of its values.
     rows: Vec<(usize, usize)>,
+    /// The oldest event time of a joined record; the greatest time if there is none.
+    pub(super) oldest_event_us: i64,
 }
 
 impl JoinedFeatures {
@@ -204,7 +212,11 @@ impl JoinedFeatures {
     pub(super) fn of_lookups(lookups: &Lookups, arrays: Vec<ArrayRef>) -> Self {
         let columns =
             arrays.iter().map(|values| vec![Arc::clone(values), new_null_array(values.data_type(), 1)]).collect();
-        Self { columns, rows: lookups.of_rows().map(|lookup| lookup.map_or((1, 0), |lookup| (0, lookup))).collect() }
+        Self {
+            columns,
+            rows: lookups.of_rows().map(|lookup| lookup.map_or((1, 0), |lookup| (0, lookup))).collect(),
+            oldest_event_us: i64::MAX,
+        }
     }
 
     /// The output columns for some rows of the spine.

@@ -2,6 +2,7 @@
 
 use std::collections::HashSet;
 use std::sync::Arc;
+use std::sync::atomic::AtomicI64;
 
 use arrow::datatypes::{DataType, Field, Schema, SchemaRef};
 use datafusion::catalog::TableProvider;
@@ -10,7 +11,8 @@ use datafusion::logical_expr::Expr;
 use datafusion::physical_plan::SendableRecordBatchStream;
 use datafusion::prelude::{ident, lit};
 use futures::StreamExt;
-use granary_offline_store::{OfflineTable, OptimizeScope, arrow_schema};
+use granary_offline_store::{IS_DELETED, OfflineTable, OptimizeScope, arrow_schema};
+use granary_types::schedule::PERIOD_END;
 use granary_types::{EventTime, FeatureGroup};
 
 use super::arrivals::effective_stamps;
@@ -26,7 +28,7 @@ use crate::Error;
 use crate::expressions::Planner;
 use crate::sql::Session;
 use crate::sql::tables::open_tables::Scannable;
-use crate::sql::tables::valid_rows::is_restore;
+use crate::sql::tables::valid_rows::{self, is_restore};
 
 /// A feature group's table at one version, and how it is joined.
 #[derive(Clone)]
@@ -42,6 +44,8 @@ pub(super) struct History {
     pub(super) view: Option<Arc<ViewJoin>>,
     /// The stamp before which the table no longer knows which loaded rows were served.
     stages_forgotten_until: Option<i64>,
+    /// The oldest event time of the records that were joined so far. Not for a view.
+    pub(super) oldest_joined_us: Arc<AtomicI64>,
 }
 
 impl History {
@@ -66,7 +70,8 @@ impl History {
             updates.check_nothing_undone(&source.name)?;
             spec.updates = spec.only_written_by_cut_off.then(|| (source.name.clone(), updates));
         }
-        Self { group, table, version, spec, identifier, view: None, stages_forgotten_until: None }
+        let oldest_joined_us = Arc::new(i64::MAX.into());
+        Self { group, table, version, spec, identifier, view: None, stages_forgotten_until: None, oldest_joined_us }
             .with_publications(session)
             .await
     }
@@ -222,6 +227,31 @@ impl History {
         let filter = filter.or(ident(provenance::EVENT_TIME).is_null());
         let features = self.spec.features.iter().map(|feature| feature.feature.as_str()).collect();
         self.scan(session, lookups, filter, features).await
+    }
+
+    /// Reads some columns of the puts in a range of event times, without the puts that were reverted.
+    pub(super) async fn puts(
+        &self,
+        session: &Session,
+        table: &OfflineTable,
+        (first_us, last_us): (i64, i64),
+        columns: &[&str],
+    ) -> Result<SendableRecordBatchStream, Error> {
+        let mut markers = table.markers().await?;
+        // The markers of expiries are no puts anyway.
+        markers.iter_mut().for_each(|markers| markers.has_expiries = false);
+        let rows = valid_rows::provider(Arc::clone(&self.table), table.group(), &markers, None)?;
+        let mut filter = ident(provenance::EVENT_TIME).between(self.timestamp(first_us)?, self.timestamp(last_us)?);
+        if table.group().schedule.is_some() {
+            filter = filter.and(ident(PERIOD_END).is_not_null());
+        }
+        let columns = columns.iter().enumerate().map(|(index, name)| ident(*name).alias(format!("granary_{index}")));
+        Ok(session
+            .read(rows)?
+            .filter(filter.and(ident(IS_DELETED).is_not_true()))?
+            .select(columns)?
+            .execute_stream()
+            .await?)
     }
 
     /// Files are sorted by identifier, so their statistics skip the pages outside of a range.

@@ -1,10 +1,11 @@
-//! `Profile`: the statistics, drift and expectations of a feature group, and the baselines that training sets leave.
+//! `Profile`: the statistics, drift and expectations of a feature group, and the samples that training sets leave.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use futures::future::BoxFuture;
-use granary_auth::{Action, Caller};
-use granary_proto::internal::{BaselineSample, JoinSample, Timeline};
+use granary_auth::{Action, Caller, Resource};
+use granary_proto::internal::{Timeline, TrainingSample};
 use granary_proto::v1::{Distribution, FeatureGroupProfile, FeatureProfile, ProfileRequest, SavedTrainingSet};
 use granary_statistics::{ProfileOptions, StatisticsStore};
 use granary_types::{ApiError, FeatureGroup, FeatureGroupId, FeatureOrdinal};
@@ -105,15 +106,15 @@ impl Inner {
     }
 
     /// Stores what a training set that was just saved took from each group.
-    pub(super) async fn save_baselines(
+    pub(super) async fn save_samples(
         &self,
         set: &SavedTrainingSet,
-        samples: Vec<(Arc<FeatureGroup>, Vec<JoinSample>)>,
+        samples: Vec<(Arc<FeatureGroup>, TrainingSample)>,
     ) -> Result<(), Error> {
-        for (group, joins) in samples {
+        for (group, sample) in samples {
             let created_at_us = set.created_at_ms.cast_signed() * 1_000;
-            let sample = BaselineSample { training_set: set.name.clone(), created_at_us, joins };
-            let stored = async { StatisticsStore::new(&self.warehouse, &group)?.put_baseline(sample).await };
+            let sample = TrainingSample { training_set: set.name.clone(), created_at_us, ..sample };
+            let stored = async { StatisticsStore::new(&self.warehouse, &group)?.put_sample(sample).await };
             stored.await.map_err(|error| {
                 let error = ApiError::from(error);
                 ApiError {
@@ -126,7 +127,8 @@ impl Inner {
     }
 }
 
-/// Removes from a profile what a caller may not read: hidden features with their expectations, and without `GetRecord`
+/// Removes from a profile what a caller may not read: hidden features with their expectations, the names of services,
+/// and without `GetRecord`
 /// what was served, which may never have been in the history.
 ///
 /// # Errors
@@ -138,7 +140,20 @@ fn restrict_profile(
 ) -> Result<(), ApiError> {
     let hidden = caller.authorize_read(Action::ReadHistory, group)?;
     if caller.may_read(Action::GetRecord, group)?.is_none() {
-        profile.features.iter_mut().for_each(|feature| (feature.served, feature.served_drift) = (None, None));
+        profile.served.clear();
+        for feature in &mut profile.features {
+            feature.served = None;
+            feature.drifts.retain(|drift| !drift.is_served);
+        }
+    }
+    let of_drifts = profile.features.iter_mut().flat_map(|it| &mut it.drifts).map(|it| &mut it.feature_service);
+    let mut is_known = HashMap::new();
+    for service in of_drifts.chain(profile.served.iter_mut().map(|it| &mut it.feature_service)) {
+        let Some((name, _)) = service.split_once('@') else { continue };
+        let may_describe = || caller.may(Action::DescribeFeatureService, Resource::Service(name)).unwrap_or(false);
+        if !*is_known.entry(name.to_owned()).or_insert_with(may_describe) {
+            "(another service)".clone_into(service);
+        }
     }
     if hidden.is_empty() {
         return Ok(());
@@ -162,8 +177,7 @@ fn reduced(profile: &FeatureGroupProfile) -> FeatureGroupProfile {
             ..Default::default()
         }),
         training_set: feature.training_set.clone(),
-        written_drift: feature.written_drift,
-        served_drift: feature.served_drift,
+        drifts: feature.drifts.clone(),
         ..Default::default()
     });
     let (feature_group, expectations) = (profile.feature_group.clone(), profile.expectations.clone());
@@ -172,6 +186,9 @@ fn reduced(profile: &FeatureGroupProfile) -> FeatureGroupProfile {
         features: features.collect(),
         expectations,
         unreachable_nodes: Vec::new(),
+        lost_baselines: profile.lost_baselines.clone(),
+        records: profile.records.clone(),
+        served: profile.served.clone(),
         ..*profile
     }
 }

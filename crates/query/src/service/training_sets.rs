@@ -1,6 +1,7 @@
 //! Training sets: point-in-time joins with a spine from SQL, or with one that the client sends.
 
 mod audit;
+mod baselines;
 pub(super) mod saved;
 
 use std::sync::Arc;
@@ -8,7 +9,7 @@ use std::sync::Arc;
 use datafusion::physical_plan::ExecutionPlan;
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
-use granary_auth::{Action, Caller, Resource};
+use granary_auth::Caller;
 use granary_catalog::CatalogView;
 use granary_proto::v1::training_set_request::Part;
 use granary_proto::v1::{
@@ -22,7 +23,7 @@ use self::audit::SetAudit;
 use super::{Inner, Outcome, QueryFuture, ResponseSender};
 use crate::Error;
 use crate::joins::{
-    Baselines, JoinPlan, JoinedGroup, PointInTimeJoinExec, ResultColumns, column_indexes, joined_groups, joins_of,
+    JoinPlan, JoinedGroup, PointInTimeJoinExec, ResultColumns, Samples, column_indexes, joined_groups, joins_of,
     statement_of,
 };
 use crate::spool::{Spool, SpooledRows, decode, next_message};
@@ -166,43 +167,40 @@ impl Inner {
             let join = Arc::new(PointInTimeJoinExec::of_joined_rows(Arc::clone(&spine), Arc::clone(&plan))?);
             let result = ResultColumns::of(&plan, &spine.schema())?;
             let new_set = self.new_set(&caller, &options, &plan, label_tables)?;
-            let mut baselines = new_set.as_ref().map(|_| Baselines::new(plan, &spine.schema())).transpose()?;
+            let mut samples = new_set.as_ref().map(|_| Samples::new(plan, &spine.schema())).transpose()?;
             trace::current().step("execute");
             let mut rows = session.execute(join)?;
             while let Some(batch) = rows.try_next().await? {
-                // Without the defaults, because baselines are compared with the values that are written.
-                baselines.iter_mut().try_for_each(|baselines| baselines.push(&batch))?;
+                // Without the defaults, which the nodes' samples of served records lack too.
+                samples.iter_mut().try_for_each(|samples| samples.push(&batch))?;
                 if response.send(&result.convert(&batch)?).await?.is_err() {
                     return Ok(Outcome::Disconnected);
                 }
             }
-            if let Some(((set, labels), baselines)) = new_set.zip(received).zip(baselines) {
+            if let Some(((set, labels), samples)) = new_set.zip(received).zip(samples) {
                 trace::current().step("save");
-                self.save_with_baselines(&caller, set, (labels, response.rows), baselines).await?;
+                self.save_with_samples(&caller, set, (labels, response.rows), samples).await?;
             }
             let finished = response.finish(result.schema).await?;
             Ok(self.count_response(method, &response, finished))
         })
     }
 
-    /// Everybody's drift is measured against the newest baselines, so a set only leaves those that its creator may set.
-    async fn save_with_baselines(
+    async fn save_with_samples(
         &self,
         caller: &Caller,
         set: SavedTrainingSet,
         (labels, rows): (&SpooledRows, u64),
-        baselines: Baselines,
+        samples: Samples,
     ) -> Result<(), Error> {
-        let (mut audit, mut samples) = (SetAudit::begin(caller, &set, "save", set.pinned), Vec::new());
-        for (group, sample) in baselines.finish() {
-            if caller.may(Action::SetBaseline, Resource::Group(&group))? {
-                audit.add(Action::SetBaseline, &group.name);
-                samples.push((group, sample));
-            }
-        }
+        let samples = match Box::pin(samples.finish()).await {
+            Ok(samples) => samples,
+            Err(error) => return Err(Box::pin(self.blame_loss(&set, error)).await),
+        };
+        let audit = SetAudit::begin(caller, &set, "save", set.pinned);
         let saved = async {
             let set = self.save_set(set, labels, rows).await?;
-            self.save_baselines(&set, samples).await?;
+            self.save_samples(&set, samples).await?;
             self.discard_if_lost(&set).await
         };
         audit.finish(saved.await)

@@ -70,9 +70,13 @@ impl MergedReads {
                 });
                 merged.began[part] = merged.began[part].zip(*began).map(|(one, other)| one.max(other));
                 let ordinals = projection.as_ref().map_or(&[][..], |projection| &projection.ordinals);
-                let same_key = (part, key.feature_group, &key.record, key.epoch, key.look_back_seconds, ordinals);
-                let add = || add_key(&mut merged.parts[part], key, (!are_whole).then_some(ordinals));
-                merged.places.0.push((part, *index_by_key.entry(same_key).or_insert_with(add)));
+                let same_key =
+                    (part, key.feature_group, &key.record, key.epoch, key.look_back_seconds, key.reader, ordinals);
+                let request = &mut merged.parts[part];
+                let known =
+                    index_by_key.entry(same_key).and_modify(|index: &mut usize| request.keys[*index].repeats += 1);
+                let index = *known.or_insert_with(|| add_key(request, key, (!are_whole).then_some(ordinals)));
+                merged.places.0.push((part, index));
             }
         }
         for part in &mut merged.parts {

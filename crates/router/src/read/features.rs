@@ -228,7 +228,7 @@ impl Router {
         let size = response_size(keys, selected, tensor.as_ref(), input_bytes);
         self.reserve_response(size, 0)?;
         let mut batch = BatchRead { response_size: Some(size), ..BatchRead::new(self, consistency) };
-        add_keys(&mut batch, keys, selected)?;
+        add_keys(&mut batch, keys, selected, service.as_ref())?;
         batch.run_metered(self, timeout).await?;
         let (now_nanos, session) = (self.context.runtime.now_nanos(), std::mem::take(&mut batch.session));
         let cut_off = at.unwrap_or(CutOff::now(now_nanos));
@@ -286,6 +286,7 @@ fn add_keys(
     batch: &mut BatchRead,
     keys: &[Vec<String>],
     selected: &[(&ResolvedSelection, usize)],
+    service: Option<&ServedVersion>,
 ) -> Result<(), Error> {
     let mut converted: Vec<((usize, &FeatureGroup), Vec<_>)> = Vec::new();
     for (index, (selection, list)) in selected.iter().enumerate() {
@@ -299,7 +300,8 @@ fn add_keys(
         });
         let list = &converted[known].1;
         batch.add_entry(Some(projection.clone()));
-        batch.look_backs_seconds.push(*look_back_seconds);
+        let reader = service.map_or(0, |it| it.service().reader_id(it.version(), index));
+        batch.readers.push((reader, look_back_seconds.unwrap_or(0)));
         batch.reserve(list.len());
         for (entity, (key, text)) in list.iter().zip(texts).enumerate() {
             if text.is_empty() { batch.add_null(index, entity) } else { batch.add(index, entity, key.clone()) }

@@ -428,3 +428,22 @@ groups:
         annotations:
           summary: "{{ $value | humanize }} requests per second are refused as {{ $labels.reason }}."
           runbook_url: docs/operations/runbooks/GranaryRequestsRefused.md
+
+  - name: granary-drift
+    rules:
+      - alert: GranaryFeaturesDrifted
+        # A table that is being written again may be unlike its baseline until the last row.
+        expr: max by (job, feature_service, feature_group) (granary_data_quality_service_findings{job="granary"}) > 0
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} features of {{ $labels.feature_group }} have drifted for {{ $labels.feature_service }}."
+          runbook_url: docs/operations/runbooks/GranaryFeaturesDrifted.md
+      - alert: GranaryDriftNotChecked
+        expr: |
+          max by (job, feature_group) (granary_data_quality_findings{job="granary", kind=~"lost_baseline|failed_update"}) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The statistics of {{ $labels.feature_group }} cannot be updated, or a baseline is lost."
+          runbook_url: docs/operations/runbooks/GranaryDriftNotChecked.md

@@ -287,8 +287,13 @@ impl Inner {
     /// Deletes a set that was just saved, and returns the error that says so.
     async fn discard(&self, set: &SavedTrainingSet, reason: &str) -> Result<(), Error> {
         self.delete_set(set.clone()).await?;
-        Err(ApiError::new(ErrorKind::Conflict, format!("the training set is not saved, because {reason}; repeat it"))
-            .into())
+        Err(not_saved(reason))
+    }
+
+    /// Replaces an error in reading the tables of a new set by its cause, if a purge has deleted the versions of the set.
+    pub(in crate::service) async fn blame_loss(&self, set: &SavedTrainingSet, error: Error) -> Error {
+        let Ok(session) = self.session(&Caller::trusted(), Cancellation::default()) else { return error };
+        self.why_lost(&session, set).await.ok().flatten().map_or(error, |reason| not_saved(&reason))
     }
 
     /// Joins the stored labels with the stored versions. The caller's present permissions apply.
@@ -340,6 +345,7 @@ impl Inner {
     ) -> BoxFuture<'static, Result<SavedTrainingSet, Error>> {
         Box::pin(async move {
             let set = self.own_set(&caller, &name).await?;
+            self.check_is_no_baseline(&caller, &set).await?;
             let audit = SetAudit::begin(&caller, &set, "delete", set.pinned);
             audit.finish(self.delete_set(set).await)
         })
@@ -348,7 +354,7 @@ impl Inner {
     async fn delete_set(&self, set: SavedTrainingSet) -> Result<SavedTrainingSet, Error> {
         let (set, catalog) = (self.set_pinned(set, false).await?, Arc::clone(&self.catalog.borrow()));
         for group in set.feature_group_ids.iter().filter_map(|id| catalog.group_by_id(FeatureGroupId(*id))) {
-            StatisticsStore::new(&self.warehouse, group)?.delete_baseline(&set.name).await?;
+            StatisticsStore::new(&self.warehouse, group)?.delete_sample(&set.name).await?;
         }
         self.delete_object(&self.labels_path(&set)?).await?;
         self.delete_object(&self.set_path(&set.name)?).await?;
@@ -391,7 +397,7 @@ impl Inner {
     }
 
     /// The feature group of each join; `None` if it was deleted.
-    fn groups_of(&self, set: &SavedTrainingSet) -> Vec<Option<Arc<FeatureGroup>>> {
+    pub(super) fn groups_of(&self, set: &SavedTrainingSet) -> Vec<Option<Arc<FeatureGroup>>> {
         let catalog = self.catalog.borrow();
         set.feature_group_ids.iter().map(|id| live_group(&catalog, *id)).collect()
     }
@@ -534,7 +540,7 @@ fn live_group(catalog: &CatalogView, id: u32) -> Option<Arc<FeatureGroup>> {
     catalog.group_by_id(FeatureGroupId(id)).filter(|group| group.status == FeatureGroupStatus::Created).cloned()
 }
 
-fn principal_of(caller: &Caller) -> &str {
+pub(super) fn principal_of(caller: &Caller) -> &str {
     caller.principal().map_or("", |principal| principal.name())
 }
 
@@ -542,7 +548,7 @@ fn is_owner(caller: &Caller, set: &SavedTrainingSet) -> Result<bool, ApiError> {
     Ok(set.created_by == principal_of(caller) || caller.may(Action::ChangePolicies, Resource::Cluster)?)
 }
 
-fn no_such_set(name: &str) -> Error {
+pub(super) fn no_such_set(name: &str) -> Error {
     ApiError::new(ErrorKind::NotFound, format!("training set {name:?} does not exist")).into()
 }
 
@@ -552,4 +558,8 @@ fn name_in_use(name: &str, existing: &SavedTrainingSet) -> Error {
     }
     ApiError::new(ErrorKind::InUse, format!("training set {name:?} exists: rebuild it, delete it, or use another name"))
         .into()
+}
+
+fn not_saved(reason: &str) -> Error {
+    ApiError::new(ErrorKind::Conflict, format!("the training set is not saved, because {reason}; repeat it")).into()
 }

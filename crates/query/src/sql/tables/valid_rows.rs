@@ -39,7 +39,7 @@ const PREVIOUS: &str = "granary_previous";
 
 /// The rows of `table` that count. `markers` are those of its files, and `overdue_until_us` is
 /// [`granary_offline_store::OfflineTable::overdue_until_us`].
-pub(super) fn provider(
+pub(crate) fn provider(
     table: Arc<dyn TableProvider>,
     group: &FeatureGroup,
     markers: &[Markers],

@@ -1,0 +1,120 @@
+//! The sections about drift and freshness, which several pages share.
+
+use std::collections::BTreeMap;
+
+use futures::future::join_all;
+use granary_catalog::ServiceVersion;
+use granary_proto::v1::{Drift, FeatureGroupProfile, FeatureProfile};
+use maud::{Markup, html};
+
+use crate::Visit;
+use crate::format::{age, counted};
+use crate::layout::{badge, feature_link, group_link, muted, service_url, table, training_set_link};
+use crate::profile_text::{AGE_COLUMNS, age_rows};
+
+const FINDINGS_MAX: usize = 20;
+
+/// Says which values were compared with which baseline, and what has changed.
+pub(super) fn comparison(drift: &Drift) -> Markup {
+    let version = drift
+        .feature_service
+        .split_once('@')
+        .and_then(|(name, version)| Some(service_url(name, version.parse().ok()?)));
+    html! {
+        "as " (drift.source()) ", for "
+        @match version {
+            Some(url) => a href=(url) { (drift.feature_service) },
+            None => (drift.baseline_name()),
+        }
+        @if drift.drifted { ": " (drift.sentence) }
+    }
+}
+
+/// The lost baselines of a group, and for each drifted feature its worst comparison.
+pub(super) fn findings(profile: &FeatureGroupProfile) -> impl Iterator<Item = Markup> {
+    let group = &profile.feature_group;
+    let lost = profile.lost_baselines.iter().map(move |set| {
+        html! { (group_link(group)) ": the warehouse has lost the baseline " (training_set_link(set)) ", so set another baseline" }
+    });
+    let drifted = move |feature: &FeatureProfile| {
+        // That of written values names the writer.
+        let worst = feature.worst_drifts().into_iter().flatten().find(|drift| drift.drifted)?;
+        let more = feature.findings().count() - 1;
+        Some(html! {
+            (group_link(group)) ": " (feature_link(group, &feature.name)) " has drifted " (comparison(worst))
+            @if more > 0 { " " (muted(format!("(and in {})", counted(more, "more comparison")))) }
+        })
+    };
+    lost.chain(profile.features.iter().filter_map(drifted))
+}
+
+/// Empty if nothing has drifted.
+pub(super) fn drift_of_group(profile: &FeatureGroupProfile) -> Markup {
+    let findings: Vec<_> = findings(profile).take(FINDINGS_MAX).collect();
+    html! { @if !findings.is_empty() { section.bad { h2 { "Drift" } ul { @for finding in findings { li { (finding) } } } } } }
+}
+
+/// Empty without records and reads.
+pub(super) fn ages(rows: Vec<Vec<String>>) -> Markup {
+    let cells =
+        html! { @for row in &rows { tr { th scope="row" { (row[0]) } @for cell in &row[1..] { td { (cell) } } } } };
+    html! { @if !rows.is_empty() { section { h2 { "Freshness" } (table("Freshness", &AGE_COLUMNS, cells)) } } }
+}
+
+/// The baseline of a version of a service, what has drifted from it, and the ages of what the version has served.
+pub(super) async fn of_service(visit: &Visit, name: &str, version: &ServiceVersion) -> Markup {
+    let (catalog, reference) = (visit.console.query.catalog(), format!("{name}@{}", version.version));
+    let groups: BTreeMap<_, _> =
+        version.selections.iter().filter_map(|it| catalog.table_of(it.group)).map(|it| (it.id, it)).collect();
+    let profiles = join_all(groups.values().map(|group| visit.profile(group)).collect::<Vec<_>>()).await;
+    let (mut lines, mut rows, mut is_bad) = (Vec::new(), Vec::new(), false);
+    for (group, profile) in groups.values().zip(profiles) {
+        let group = group.short_reference();
+        let Ok(mut profile) = profile else {
+            lines.push(html! { (group_link(&group)) ": " (muted("no statistics to show")) });
+            continue;
+        };
+        keep_only(&mut profile, &reference, version);
+        is_bad |= findings(&profile).next().is_some();
+        lines.extend(findings(&profile).take(FINDINGS_MAX).chain(without_findings(&profile)));
+        rows.extend(
+            age_rows(&profile, visit.now_us())
+                .into_iter()
+                .map(|row| [&[format!("{group}, {}", row[0])], &row[1..]].concat()),
+        );
+    }
+    html! {
+        section.bad[is_bad] {
+            h2 { "Drift" }
+            @if let Some(baseline) = &version.baseline {
+                p {
+                    "The baseline is " (training_set_link(&baseline.training_set)) ", set "
+                    (age(baseline.set_at_ms.cast_signed() * 1_000, visit.now_us()))
+                    @if !baseline.set_by.is_empty() { " by " (baseline.set_by) } "."
+                    @if !baseline.ignored_features.is_empty() { " It ignores " (baseline.ignored_features.join(", ")) "." }
+                }
+                ul { @for line in lines { li { (line) } } }
+            } @else {
+                p { "This version has no baseline. To set one: " code { "granary feature-service set-baseline " (reference) " TRAINING_SET" } }
+            }
+        }
+        (ages(rows))
+    }
+}
+
+fn keep_only(profile: &mut FeatureGroupProfile, service: &str, version: &ServiceVersion) {
+    profile.features.iter_mut().for_each(|feature| feature.drifts.retain(|drift| drift.feature_service == service));
+    profile.lost_baselines.retain(|set| version.baseline.as_ref().is_some_and(|it| it.training_set == *set));
+    profile.served.retain(|served| served.feature_service == service);
+    profile.records.take_if(|_| !profile.served.is_empty());
+}
+
+fn without_findings(profile: &FeatureGroupProfile) -> Option<Markup> {
+    let is_compared =
+        |source: &&str| profile.features.iter().flat_map(|it| &it.drifts).any(|it| it.source() == *source);
+    let sources: Vec<_> = ["written", "served"].into_iter().filter(is_compared).collect();
+    findings(profile).next().is_none().then(|| html! {
+        (group_link(&profile.feature_group)) ": "
+        @if sources.is_empty() { (muted("too few rows to compare")) } @else { (badge(true, "stable")) " as " (sources.join(" and ")) }
+    })
+}

@@ -1,0 +1,60 @@
+//! The parts of the sentence that describes a change.
+
+use chrono::DateTime;
+
+use crate::condition::Condition;
+use crate::onset::Interval;
+use crate::value::{CHARACTER_CLASSES, Property, Value};
+
+/// What follows "4% of the values". `example` is a value that meets the condition.
+pub(crate) fn predicate(property: Property, condition: Condition, example: Option<&Value<'_>>) -> String {
+    let (not, no) = if condition == Condition::Equals(0.0) { ("not ", "no ") } else { ("", "") };
+    let text = if let Some(Value::Text(text)) = example { format!("{text:?}") } else { String::new() };
+    let such_as = if text.is_empty() { String::new() } else { format!(", such as {text}") };
+    let compared = |equals: &str| match condition {
+        Condition::Equals(value) => format!("{equals}{}", number(value)),
+        Condition::Above(value) => format!("above {}", number(value)),
+        Condition::Below(value) => format!("below {}", number(value)),
+    };
+    match property {
+        Property::IsNull => format!("are {not}null"),
+        Property::IsNotFinite => format!("have {no}NaN or infinity"),
+        Property::IsWhole => format!("other than 0 are {not}whole numbers"),
+        Property::HasCharacters(class) => format!("have {no}{}{such_as}", CHARACTER_CLASSES[class]),
+        Property::IsUnknown => format!("are {not}new texts{such_as}"),
+        Property::Category => format!("are {text}"),
+        Property::Number => format!("are {}", compared("")),
+        Property::Length if !not.is_empty() => "are empty".to_owned(),
+        Property::Length => format!("have a length {}{such_as}", compared("of ")),
+        Property::Norm if !not.is_empty() => "are vectors of zeros".to_owned(),
+        Property::Norm => format!("have a norm {}", compared("of ")),
+        Property::Direction(_) => "point in one range of directions".to_owned(),
+    }
+}
+
+/// "since" a time, or "from" one time "to" another.
+pub(crate) fn times(interval: Interval) -> String {
+    match interval.last_us {
+        None => format!("since {}", time(interval.first_us)),
+        Some(last_us) => format!("from {} to {}", time(interval.first_us), time(last_us)),
+    }
+}
+
+fn time(time_us: i64) -> String {
+    DateTime::from_timestamp_micros(time_us).unwrap_or_default().format("%Y-%m-%dT%H:%M:%SZ").to_string()
+}
+
+/// With enough digits to tell a share from none and from all.
+pub(crate) fn percent(share: f64) -> String {
+    let from_end = 100.0 * share.min(1.0 - share);
+    let digits = if from_end > 0.0 { (1.0 - from_end.log10().floor()).clamp(0.0, 4.0) as usize } else { 0 };
+    format!("{:.digits$}%", 100.0 * share)
+}
+
+pub(crate) fn number(value: f64) -> String {
+    match value.abs() {
+        0.0 | 1e-5..1e7 => (value as f32).to_string(),
+        1e7..1e16 => value.to_string(),
+        _ => format!("{value:.3e}"),
+    }
+}

@@ -1,0 +1,5 @@
+//! Tests of drift detection.
+
+mod changes;
+mod false_alarms;
+mod tables;
