@@ -73,6 +73,17 @@ def test_golden_values(store: granary.DevStore, users: granary.FeatureGroup, new
         assert store.features(service, keys, inputs=inputs, at=AT).arrow().to_pylist() == [expected]
 
 
+def test_an_expression_sees_the_default_of_a_feature(
+    store: granary.DevStore, users: granary.FeatureGroup, new_name: NewName
+) -> None:
+    items = "u.rating DEFAULT -2, u.embedding DEFAULT [2, 0, 0], request.amount / u.rating AS ratio, u.embedding[1] AS first"
+    service, inputs = define(store, new_name("defaults"), users, items), INPUTS | {"amount": [8.0] * 3}
+    served = store.features(service, KEYS, inputs=inputs).arrow()
+    assert served.select(["ratio", "first"]).to_pydict() == {"ratio": [2, None, -4], "first": [3, 0, 2]}
+    labels = pa.table({**KEYS, **inputs, "t": [AT] * 3})
+    assert store.training_set(labels, service=service, cut_off="t").drop_columns(labels.column_names) == served
+
+
 def test_all_formats_have_the_order_of_the_statement(
     store: granary.DevStore, users: granary.FeatureGroup, new_name: NewName
 ) -> None:

@@ -19,8 +19,10 @@ use crate::Error;
 #[derive(Debug)]
 pub(crate) struct ResultColumns {
     pub(crate) schema: SchemaRef,
-    /// For each column, its index among the joined and the computed columns, and an array with only its default.
-    sources: Vec<(usize, Option<ArrayRef>)>,
+    /// For each column, its index among the joined and the computed columns.
+    sources: Vec<usize>,
+    /// For each feature with a default, its index among the joined columns, and an array with only the default.
+    defaults: Vec<(usize, ArrayRef)>,
     plan: Arc<JoinPlan>,
     /// The index of the first feature in the joined rows.
     first_feature: usize,
@@ -36,10 +38,12 @@ impl ResultColumns {
             let features = spec.features.iter().filter_map(|it| group.schema.by_name(&it.feature));
             features.zip(&spec.signature.outputs)
         });
-        let mut placed = Vec::new();
+        let (mut placed, mut defaults) = (Vec::new(), Vec::new());
         for ((feature, output), index) in features.zip(first_feature..) {
-            let default = output.default.as_ref().map(|value| array_of(feature, value, fields[index].data_type()));
-            placed.push((output.position, (index, default.transpose()?)));
+            if let Some(value) = &output.default {
+                defaults.push((index, array_of(feature, value, fields[index].data_type())?));
+            }
+            placed.push((output.position, index));
         }
         if let Some(service) = plan.computed.as_ref().map(|computed| &computed.service) {
             placed.retain(|(position, _)| *position < service.output_count);
@@ -51,21 +55,22 @@ impl ResultColumns {
                 if fields.iter().any(|field| field.name().eq_ignore_ascii_case(&column)) {
                     return Err(super::Error::DuplicateOutput { column }.into());
                 }
-                placed.push((*position, (fields.len(), None)));
+                placed.push((*position, fields.len()));
                 fields.push(Arc::new(Field::new(column, arrow_type(feature), true)));
             }
         }
         placed.sort_by_key(|(position, _)| *position);
-        let of_spine = (0..spine.fields().len()).map(|index| (index, None));
-        let sources: Vec<_> = of_spine.chain(placed.into_iter().map(|(_, source)| source)).collect();
-        let schema =
-            Arc::new(Schema::new(sources.iter().map(|(index, _)| Arc::clone(&fields[*index])).collect::<Vec<_>>()));
-        Ok(Self { schema, sources, plan: Arc::clone(plan), first_feature })
+        let sources: Vec<_> = (0..spine.fields().len()).chain(placed.into_iter().map(|(_, source)| source)).collect();
+        let schema = Arc::new(Schema::new(sources.iter().map(|index| Arc::clone(&fields[*index])).collect::<Vec<_>>()));
+        Ok(Self { schema, sources, defaults, plan: Arc::clone(plan), first_feature })
     }
 
-    /// Converts rows with the columns of [`JoinPlan::schema`].
+    /// Converts rows with the columns of [`JoinPlan::schema`]. Expressions see the defaults, as in an online read.
     pub(crate) fn convert(&self, joined: &RecordBatch) -> Result<RecordBatch, Error> {
         let mut all = joined.columns().to_vec();
+        for (index, default) in self.defaults.iter().filter(|(index, _)| joined.column(*index).null_count() > 0) {
+            all[*index] = zip(&is_null(&all[*index])?, &Scalar::new(default), &all[*index])?;
+        }
         if let Some(computed) = &self.plan.computed {
             let rows = joined.project(&Vec::from_iter(0..self.first_feature))?;
             let spine = self.plan.spine(rows.schema(), vec![rows.clone()])?;
@@ -73,11 +78,8 @@ impl ResultColumns {
             self.plan.environment.metrics.expression_errors.with_label_values(&[self.plan.method]).inc_by(errors);
             all.extend(columns);
         }
-        let column = |(index, default): &(usize, Option<ArrayRef>)| match (&all[*index], default) {
-            (values, Some(default)) if values.null_count() > 0 => zip(&is_null(values)?, &Scalar::new(default), values),
-            (values, _) => Ok(Arc::clone(values)),
-        };
-        Ok(RecordBatch::try_new(Arc::clone(&self.schema), self.sources.iter().map(column).collect::<Result<_, _>>()?)?)
+        let columns = self.sources.iter().map(|index| Arc::clone(&all[*index]));
+        Ok(RecordBatch::try_new(Arc::clone(&self.schema), columns.collect())?)
     }
 }
 
