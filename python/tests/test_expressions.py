@@ -115,6 +115,18 @@ def test_all_formats_have_the_order_of_the_statement(
             store.features(name, KEYS, inputs=wrong).numpy()
 
 
+def test_the_depth_of_types_is_bounded_in_queries_and_definitions(
+    store: granary.DevStore, users: granary.FeatureGroup, new_name: NewName
+) -> None:
+    wide = ", ".join(f"f{n} List(Int64)" for n in range(100))
+    refused = {f"arrow_cast(NULL, 'Struct({wide})')": "100 pairs", f"arrow_try_cast(NULL, 'Struct({wide})')": "100 pairs"}
+    for sql, message in (refused | {f"{'(' * 101}1{')' * 101}": "100 levels"}).items():
+        with pytest.raises(granary.InvalidRequest, match=message):
+            store.sql(f"SELECT {sql}", wait=False)
+        with pytest.raises(granary.InvalidRequest, match=message):
+            define(store, new_name("deep"), users, f"u.trips, {sql} AS x")
+
+
 def test_a_wrong_definition_names_its_place_and_changes_nothing(
     store: granary.DevStore, users: granary.FeatureGroup, new_name: NewName
 ) -> None:

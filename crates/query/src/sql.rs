@@ -17,6 +17,7 @@
 //! * `cancellation` makes running queries stop when they are cancelled, and yield to others.
 //! * `error_messages` and `type_names` translate DataFusion's errors and types to words that SQL users know.
 
+pub(crate) mod bounded_parsing;
 mod cancellable_planning;
 pub(crate) mod cancellation;
 mod engine;
@@ -26,6 +27,7 @@ pub(crate) mod functions;
 pub(crate) mod limits;
 pub(crate) mod local_times;
 pub(crate) mod memory_pool;
+mod parser_budget;
 pub(crate) mod parser_dialect;
 pub(crate) mod rewrite;
 mod scan_conditions;

@@ -5,11 +5,12 @@ use std::ops::Range;
 
 use datafusion::sql::sqlparser::ast::Expr;
 use datafusion::sql::sqlparser::parser::Parser;
-use datafusion::sql::sqlparser::tokenizer::{Location, Token, TokenWithSpan, Tokenizer};
+use datafusion::sql::sqlparser::tokenizer::{Location, Token, TokenWithSpan};
 use granary_types::Error;
 
+use crate::sql::bounded_parsing::parse_bounded;
 use crate::sql::limits::nested_operators;
-use crate::sql::parser_dialect::ParserDialect;
+use crate::sql::parser_dialect::tokenize;
 
 /// Routers and nodes plan and evaluate on threads with a stack of the usual size.
 const OPERATORS_MAX: usize = 64;
@@ -42,8 +43,8 @@ pub(super) struct Phrase<'a> {
 impl<'a> Text<'a> {
     pub(super) fn new(path: &'a str, sql: &'a str) -> Result<Self, Error> {
         let sql = sql.trim_start_matches('\u{feff}');
-        let tokens = Tokenizer::new(&ParserDialect, sql).tokenize_with_location();
-        let tokens = tokens.map_err(|error| pointing_at(path, sql, error.location, Error::invalid(error.message)))?;
+        let tokens =
+            tokenize(sql).map_err(|error| pointing_at(path, sql, error.location, Error::invalid(error.message)))?;
         let (mut letters, mut reached) = (sql.char_indices(), Location::new(1, 1));
         let mut offset_of = |place: Location| {
             while reached < place
@@ -241,9 +242,14 @@ impl<'a> Phrase<'a> {
                 "an expression has at most {OPERATORS_MAX} operators in a row: group its parts in parentheses"
             )));
         }
-        let mut parser = Parser::new(&ParserDialect).with_recursion_limit(24).with_tokens_with_locations(tokens);
-        let parsed = parser.parse_expr();
-        let rest = |back| Self { start: self.end.min(self.start + parser.index().saturating_sub(back)), ..self };
+        let mut reached = 0;
+        let parsed = parse_bounded(tokens, |tokens, dialect| {
+            let mut parser = Parser::new(dialect).with_recursion_limit(24).with_tokens_with_locations(tokens);
+            let parsed = parser.parse_expr();
+            reached = parser.index();
+            parsed
+        });
+        let rest = |back| Self { start: self.end.min(self.start + reached.saturating_sub(back)), ..self };
         let parsed = parsed.map_err(|error| {
             let message = error
                 .to_string()

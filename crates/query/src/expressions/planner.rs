@@ -15,7 +15,7 @@ use datafusion::optimizer::simplify_expressions::SimplifyExpressions;
 use datafusion::physical_expr::PhysicalExpr;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{self, Ident, SelectItem, SetExpr};
-use datafusion::sql::sqlparser::parser::Parser;
+use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use futures::FutureExt;
 use granary_ingest::columns::arrow_type;
 use granary_types::computed::Variable;
@@ -23,8 +23,9 @@ use granary_types::{ApiError, CollectionType, FeatureType};
 use parking_lot::Mutex;
 
 use crate::error::Error;
+use crate::sql::bounded_parsing::parse_bounded;
 use crate::sql::functions::is_changing;
-use crate::sql::parser_dialect::ParserDialect;
+use crate::sql::parser_dialect::tokenize;
 use crate::sql::rewrite::ast::{folded, parse_query};
 use crate::sql::rewrite::visitor::{Rewriter, rewrite_expression};
 use crate::sql::type_erased::TypeErased;
@@ -97,7 +98,9 @@ fn column_name(Variable { table, name, .. }: &Variable) -> String {
 }
 
 fn statement(sql: &str, variables: &[Variable]) -> Result<Statement> {
-    let mut expression = Parser::new(&ParserDialect).try_with_sql(sql)?.parse_expr()?;
+    let mut expression = parse_bounded(tokenize(sql).map_err(ParserError::from)?, |tokens, dialect| {
+        Parser::new(dialect).with_tokens_with_locations(tokens).parse_expr()
+    })?;
     visit_names(&mut expression, &mut |parts| {
         let is_named = |it: &&Variable| {
             parts.iter().rev().zip([&it.name, &it.table]).all(|(part, name)| part.value.eq_ignore_ascii_case(name))

@@ -23,6 +23,7 @@ use super::cancellable_planning;
 use super::cancellation::{Cancellation, CancellationRule};
 use super::footer_cache::FooterCache;
 use super::functions::arithmetic::ArithmeticPlanner;
+use super::functions::arrow_casts;
 use super::limits::PlanningMemory;
 use super::memory_pool::MeasuredPool;
 use super::rewrite::event_time_order::OrderEventTimes;
@@ -253,6 +254,9 @@ fn template(settings: &Settings, builder: SessionStateBuilder, limits: &ValueLim
         {
             template.register_udf(function)?;
         }
+    }
+    for function in arrow_casts::functions() {
+        template.register_udf(function)?;
     }
     template.register_higher_order_function(trino::try_function())?;
     Ok(template)

@@ -24,7 +24,7 @@ const PLANNING_BYTES_PER_TOKEN: usize = 384;
 /// A statement whose planning takes less memory needs no reservation.
 const PLANNING_BYTES_MIN: usize = 16 << 20;
 /// Keywords that are operators: between two expressions, queries or tables, or after an expression.
-const OPERATOR_WORDS: [&str; 21] = [
+const OPERATOR_WORDS: [&str; 28] = [
     "and",
     "or",
     "xor",
@@ -46,6 +46,13 @@ const OPERATOR_WORDS: [&str; 21] = [
     "intersect",
     "except",
     "join",
+    "minus",
+    "apply",
+    "member",
+    "pivot",
+    "unpivot",
+    "match_recognize",
+    "explain",
 ];
 
 /// Refuses a statement that is too long or may be nested too deeply.
@@ -144,6 +151,11 @@ struct Level {
     is_query: bool,
     /// Whether the current token is after FROM, where a comma is a join.
     in_from: bool,
+    /// The periods in the current name. From the third on, each period selects a field, and counts as an operator.
+    periods: usize,
+    /// The deepest nesting of calls in this level. In a query, each call beyond the second counts as an operator, because each call
+    /// can make the type of a column deeper for the queries that read the column.
+    nested_calls: usize,
 }
 
 impl Level {
@@ -153,6 +165,17 @@ impl Level {
         } else {
             self.item_max = self.item_max.max(self.operators);
             self.operators = 0;
+        }
+    }
+
+    fn add_to_name(&mut self, token: &Token, after_period: bool) {
+        match token {
+            Token::Period => {
+                self.periods += 1;
+                self.operators += usize::from(self.periods > 2);
+            }
+            Token::Word(_) | Token::Comma if !after_period => self.periods = 0,
+            _ => {}
         }
     }
 
@@ -167,8 +190,15 @@ impl Level {
         }
     }
 
+    fn add_nested(&mut self, nested: &Self) {
+        self.operators += nested.depth();
+        if !nested.is_query {
+            self.nested_calls = self.nested_calls.max(nested.nested_calls + 1);
+        }
+    }
+
     fn depth(&self) -> usize {
-        self.item_max.max(self.operators)
+        self.item_max.max(self.operators) + if self.is_query { self.nested_calls.saturating_sub(2) } else { 0 }
     }
 }
 
@@ -176,18 +206,21 @@ impl Level {
 pub(crate) fn nested_operators(tokens: &[Token]) -> usize {
     let mut levels = vec![Level::default()];
     // `UNION SELECT` counts as one operator.
-    let mut after_union = false;
+    let (mut after_union, mut after_period) = (false, false);
     for token in tokens {
         let is_nested = levels.len() > 1;
         let Some(level) = levels.last_mut() else { return 0 };
         level.operators += usize::from(is_operator(token));
+        if matches!(token, Token::Whitespace(_)) {
+            continue;
+        }
+        level.add_to_name(token, std::mem::replace(&mut after_period, *token == Token::Period));
         match token {
-            Token::Whitespace(_) => continue,
             Token::Comma => level.add_comma(),
             Token::LParen | Token::LBracket => levels.push(Level::default()),
             Token::RParen | Token::RBracket if is_nested => {
-                let depth = levels.pop().map_or(0, |level| level.depth());
-                levels.last_mut().into_iter().for_each(|level| level.operators += depth);
+                let nested = levels.pop().unwrap_or_default();
+                levels.last_mut().into_iter().for_each(|level| level.add_nested(&nested));
             }
             Token::Word(word) => {
                 level.operators += usize::from(word.keyword == Keyword::SELECT && !after_union);
@@ -228,6 +261,13 @@ mod tests {
         for more in ["+1", "=1", "<1", "::int", "[1]", "||'a'", " is null", " union select 1", " not in (1)"] {
             assert!(check_size(&format!("SELECT 1{}", more.repeat(5_001))).is_err(), "{more}");
         }
+    }
+
+    #[test]
+    fn fields_and_deep_calls_count_as_operators() {
+        let operators = |sql| nested_operators(&Tokenizer::new(&GenericDialect {}, sql).tokenize().expect("tokens"));
+        assert_eq!(["CASE WHEN s.t.a THEN s.t.b END", "s.t.a.b.c", "a MINUS b"].map(operators), [0, 2, 1]);
+        assert_eq!(["SELECT f(g(a)), f(g(b))", "SELECT f(g(h(i(a)))), f(g(h(b)))"].map(operators), [1, 3]);
     }
 
     #[test]

@@ -8,12 +8,27 @@ use std::any::TypeId;
 use datafusion::sql::sqlparser::ast::Expr;
 use datafusion::sql::sqlparser::dialect::{Dialect, GenericDialect};
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
+use datafusion::sql::sqlparser::tokenizer::{TokenWithSpan, Tokenizer, TokenizerError};
 
+use super::parser_budget::ParserBudget;
 use super::workarounds::{is_distinct_from, misread_syntax};
 
 /// The generic dialect with lambda functions.
 #[derive(Debug)]
-pub(crate) struct ParserDialect;
+pub(super) struct ParserDialect {
+    /// The tokenizer needs none.
+    budget: Option<ParserBudget>,
+}
+
+impl ParserDialect {
+    pub(super) fn with(budget: ParserBudget) -> Self {
+        Self { budget: Some(budget) }
+    }
+}
+
+pub(crate) fn tokenize(sql: &str) -> Result<Vec<TokenWithSpan>, TokenizerError> {
+    Tokenizer::new(&ParserDialect { budget: None }, sql).tokenize_with_location()
+}
 
 /// Implements methods by calling the generic dialect's. It has only those that the generic dialect overrides.
 macro_rules! as_generic {
@@ -21,7 +36,9 @@ macro_rules! as_generic {
 }
 
 impl Dialect for ParserDialect {
+    /// The parser asks for every name and table, so each call counts as a step.
     fn dialect(&self) -> TypeId {
+        self.budget.iter().for_each(ParserBudget::step);
         TypeId::of::<GenericDialect>()
     }
 
@@ -34,7 +51,7 @@ impl Dialect for ParserDialect {
     }
 
     fn parse_prefix(&self, parser: &mut Parser) -> Option<Result<Expr, ParserError>> {
-        misread_syntax::refuse_other_number(parser)
+        misread_syntax::refuse_other_number(parser).or_else(|| self.budget.as_ref()?.parse_operand(parser))
     }
 
     fn is_delimited_identifier_start(&self, c: char) -> bool {

@@ -6,17 +6,20 @@ use datafusion::logical_expr::LogicalPlan;
 use datafusion::prelude::SQLOptions;
 use datafusion::sql::parser::{DFParserBuilder, Statement};
 use datafusion::sql::sqlparser::parser::ParserError;
-use datafusion::sql::sqlparser::tokenizer::Tokenizer;
 use futures::future::BoxFuture;
 
 use super::Dialect;
-use super::parser_dialect::ParserDialect;
+use super::bounded_parsing::parse_bounded;
+use super::parser_dialect::tokenize;
 use super::rewrite::{self, column_case, constant_rows, describe, duplicate_columns, event_functions, time_travel};
 
 pub(super) fn parse(sql: &str) -> Result<Statement> {
-    let tokens = Tokenizer::new(&ParserDialect, sql).tokenize_with_location().map_err(ParserError::from)?;
-    let tokens = time_travel::to_arguments(tokens, &ParserDialect)?;
-    let mut statements = DFParserBuilder::new(tokens).with_dialect(&ParserDialect).build()?.parse_statements()?;
+    let mut statements = parse_bounded(tokenize(sql).map_err(ParserError::from)?, |tokens, dialect| {
+        DFParserBuilder::new(time_travel::to_arguments(tokens, dialect)?)
+            .with_dialect(dialect)
+            .build()?
+            .parse_statements()
+    })?;
     match (statements.pop_front(), statements.is_empty()) {
         (Some(mut statement), true) => event_functions::resolve(&mut statement).map(|()| statement),
         (Some(_), false) => Err(DataFusionError::Plan("a query is a single SQL statement".to_owned())),

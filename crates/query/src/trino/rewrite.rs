@@ -1,6 +1,6 @@
 //! Translates statements from Trino's SQL to DataFusion's.
 //!
-//! The parser is sqlparser's with a small change of its [dialect](ParserDialect), so it does not know all of Trino's syntax, and
+//! The parser is sqlparser's with a small change of its [dialect](crate::sql::parser_dialect), so it does not know all of Trino's syntax, and
 //! DataFusion understands some expressions differently. The translation has two steps:
 //!
 //! 1. [`tokens`] changes what the parser would refuse, and converts all names to lower case. Names are lower case in
@@ -15,11 +15,12 @@ use std::ops::ControlFlow;
 use datafusion::error::{DataFusionError, Result};
 use datafusion::sql::parser::{DFParserBuilder, Statement};
 use datafusion::sql::sqlparser::ast::{DataType, Expr, Function, Select, SelectItem};
-use datafusion::sql::sqlparser::tokenizer::{TokenWithSpan, Tokenizer};
+use datafusion::sql::sqlparser::tokenizer::TokenWithSpan;
 
 use super::functions::dates::TIMESTAMP_LITERAL;
 use super::functions::strings::SUBSTR;
-use crate::sql::parser_dialect::ParserDialect;
+use crate::sql::bounded_parsing::parse_bounded;
+use crate::sql::parser_dialect::tokenize;
 use crate::sql::rewrite::ast::{call, null, number};
 use crate::sql::rewrite::time_travel;
 use crate::sql::rewrite::visitor::{Rewriter, rewrite_statement};
@@ -48,9 +49,8 @@ pub(crate) struct Translation {
 /// # Errors
 /// When the text is not exactly one valid statement, or has too many tables.
 pub(crate) fn rewrite(sql: &str) -> Result<Translation> {
-    let tokens = Tokenizer::new(&ParserDialect, sql).tokenize_with_location();
-    let tokens = tokens::rewrite(tokens.map_err(|error| DataFusionError::Plan(error.to_string()))?);
-    let tokens = time_travel::to_arguments(tokens, &ParserDialect)?;
+    let tokens = tokens::rewrite(tokenize(sql).map_err(|error| DataFusionError::Plan(error.to_string()))?);
+    let tokens = parse_bounded(tokens, time_travel::to_arguments)?;
     let labels = ColumnLabels::of(&parse(tokens.clone())?);
     let mut statement = parse(tokens.into_iter().map(tokens::to_lower_case).collect())?;
     if rewrite_statement(&mut statement, &mut TrinoRewriter::default()).is_break() {
@@ -68,7 +68,9 @@ pub(crate) fn rewrite_missing_function(function: &mut Function) -> Option<Expr> 
 }
 
 fn parse(tokens: Vec<TokenWithSpan>) -> Result<Statement> {
-    let mut statements = DFParserBuilder::new(tokens).with_dialect(&ParserDialect).build()?.parse_statements()?;
+    let mut statements = parse_bounded(tokens, |tokens, dialect| {
+        DFParserBuilder::new(tokens).with_dialect(dialect).build()?.parse_statements()
+    })?;
     match (statements.pop_front(), statements.is_empty()) {
         (Some(statement), true) => Ok(statement),
         (Some(_), false) => Err(DataFusionError::Plan("Only one sql statement is allowed".to_owned())),
