@@ -58,7 +58,7 @@ def warn_of_missing(features: Sequence[str]) -> None:
     """Warns of the features that a put or a load has set to null, if there are any."""
     if features:
         names = ", ".join(features[:10]) + (f" and {len(features) - 10} more" if len(features) > 10 else "")
-        message = f"there are no columns for {names}, so these features are null in the new rows"
+        message = f"there are no columns for {names}, so these features are null in the new rows, unless a policy protects them"
         errors.warn(f"{message}; merge=True keeps their values", MissingFeaturesWarning)
 
 
