@@ -113,6 +113,9 @@ fn header(current: Section, caller: Option<&Caller>) -> Markup {
                         a href=(url(path)) aria-current=[(section == current).then_some("page")] { (name) }
                     }
                 }
+                form role="search" aria-label="Everything" action=(url("search")) {
+                    input type="search" name="q" aria-label="Search groups, features and services" placeholder="Search";
+                }
                 @if let Some(principal) = caller.principal() {
                     form method="post" action=(url("sign-out")) { button { "Sign out " (principal.name()) } }
                 }
@@ -147,6 +150,10 @@ pub(crate) fn sql_url(sql: &str) -> String {
 
 pub(crate) fn group_url(group: &str) -> String {
     url(&format!("groups/{group}"))
+}
+
+pub(crate) fn record_url(group: &str, identifier: &str) -> String {
+    url(&format!("groups/{group}/record?id={}", escape(identifier)))
 }
 
 pub(crate) fn service_url(service: &str, version: u32) -> String {
@@ -212,7 +219,7 @@ pub(crate) fn matches<'a>(search: &str, texts: impl Iterator<Item = &'a str> + C
     let has = |text: &str, word: &str| {
         text.as_bytes().windows(word.len()).any(|part| part.eq_ignore_ascii_case(word.as_bytes()))
     };
-    search.split([' ', '=']).filter(|word| !word.is_empty()).all(|word| texts.clone().any(|text| has(text, word)))
+    search.split([' ', '=', ':']).filter(|word| !word.is_empty()).all(|word| texts.clone().any(|text| has(text, word)))
 }
 
 /// The requested page of a list, and the links to the others, which keep all other parameters.

@@ -9,7 +9,9 @@ pub(crate) mod jobs;
 pub(crate) mod lineage;
 mod monitoring;
 pub(crate) mod record;
+pub(crate) mod records;
 pub(crate) mod runs;
+pub(crate) mod search;
 pub(crate) mod services;
 pub(crate) mod sql;
 pub(crate) mod training_sets;
@@ -26,7 +28,7 @@ use granary_statistics::judge_freshness;
 use granary_types::{Error, FeatureGroup};
 use maud::{Markup, html};
 
-use crate::layout::{badge, group_link, muted, tag_badges, with_commas};
+use crate::layout::{badge, group_link, muted, service_url, tag_badges, with_commas};
 use crate::{Visit, of_status};
 
 /// How long a page waits for statistics that it has computed, in the format of gRPC.
@@ -72,6 +74,7 @@ fn heading(visit: &Visit, group: &FeatureGroup) -> Markup {
         p.muted {
             @if let Some(view) = &group.view { "Window view of " (group_link(&view.source_name)) }
             @else if group.schedule.is_some() { "Scheduled view" }
+            @else if let Some(log) = &group.serving_log { "Serving log of " a href=(service_url(&log.service, log.version)) { (log.reference()) } }
             @else { "Feature group" }
             @if let Some(description) = &group.description { " · " (description) }
             (tag_badges(&group.tags))

@@ -39,6 +39,7 @@ AUDIT = """() => {
     }
     const isControl = element.matches("input:not([type=hidden]), select, textarea, meter, svg:not([aria-hidden])");
     if (isControl && !element.labels?.length && !element.ariaLabel) mistakes.push(`label of ${element.outerHTML}`);
+    if (element.matches(".badge.bad") && element.getBoundingClientRect().left > innerWidth - 30) mistakes.push(`verdict off the screen: ${element.outerHTML}`);
     if (element.matches("a, button, th") && !element.textContent.trim()) mistakes.push(`text of ${element.outerHTML}`);
   }
   if (document.querySelectorAll("h1").length !== 1) mistakes.push("one heading");
@@ -137,6 +138,8 @@ def test_pages_with_data(browser, cluster, orders):
     pages = {
         "groups": ("", "2 findings"),
         "search": ("?q=owner%3Dpayments+amo", "orders"),
+        "everything": ("search?q=orders%3Aamount", "fraud"),
+        "nothing": ("search?q=no-such-thing", "Nothing that you may see matches"),
         "group": ("groups/orders", "violated by"),
         "number": ("groups/orders/features/amount", "Over event time, by day"),
         "integer": ("groups/orders/features/items?by=hour", "stable"),
@@ -191,8 +194,11 @@ def test_pages_have_the_permissions_of_the_visitor(browser, cluster, orders):
     wait_until(lambda: analyst.http("GET", "/-/console/cluster")[0] == 403, 30, "the policy is pushed")
     with visitor(browser, cluster, cluster.analyst) as page:
         assert "people" in page.inner_text("main") and "orders" not in page.inner_text("main")
-        assert page.goto("groups/people/record?id=1").status == 200
-        assert "Lisbon" in page.content() and "salary" not in page.content()
+        for path in ["groups/people/record?id=1", "groups/people/records"]:
+            assert page.goto(path).status == 200
+            assert "Lisbon" in page.content() and "salary" not in page.content()
+        page.goto("search?q=amount")
+        assert "orders" not in page.inner_text("main")
         for path in ["groups/orders", "groups/orders/features/amount", "groups/people/features/salary", "cluster"]:
             assert page.goto(path).status == 403 and "is not authorized" in page.content(), path
         for path in ["services/fraud?key.id=7", "sql?q=SELECT+*+FROM+orders", "access?principal=admin"]:

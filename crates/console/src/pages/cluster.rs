@@ -59,7 +59,7 @@ pub(crate) async fn show(visit: &Visit) -> Result<Page, Error> {
     let all_shards = visit.console.query.catalog().shards().len();
     let led = shards.iter().filter(|(shard, replicas)| *shard > 0 && leader(replicas).is_some()).count();
     let node_header =
-        ["Node", "Address", "State", "Replicas", "Leaders", "Memory of the process", "Safe to stop, one at a time"];
+        ["Node", "State", "Safe to stop, one at a time", "Address", "Replicas", "Leaders", "Memory of the process"];
     let shard_header = [
         "Shard",
         "Leader",
@@ -104,20 +104,20 @@ fn node_row(node: &NodeSummary, membership: &ClusterMembership) -> Markup {
     html! {
         tr {
             th scope="row" { (node.id) }
-            td { (node.address) }
-            td {
+            td.wraps {
                 (badge(node.failure.is_none(), node.failure.as_deref().unwrap_or("up")))
                 @if membership.draining_nodes.contains(&node.id) { " " span.badge { "draining" } }
             }
-            td { @if node.failure.is_none() { (node.replicas.len()) } }
-            td { @if node.failure.is_none() { (node.replicas.iter().filter(|replica| replica.role == "leader").count()) } }
-            td.nowrap { @if limit > 0 { meter value=(used) max=(limit) high=(limit / 4 * 3) optimum="0" aria-label="Memory used" {} " " (bytes(used)) " of " (bytes(limit)) } }
             td {
                 @match node.reasons_not_to_stop.as_slice() {
                     [] => (badge(true, "yes")),
                     [first, others @ ..] => { (badge(false, "no")) " " (first) @if !others.is_empty() { (muted(format!(", and {} more", others.len()))) } },
                 }
             }
+            td { (node.address) }
+            td { @if node.failure.is_none() { (node.replicas.len()) } }
+            td { @if node.failure.is_none() { (node.replicas.iter().filter(|replica| replica.role == "leader").count()) } }
+            td.nowrap { @if limit > 0 { meter value=(used) max=(limit) high=(limit / 4 * 3) optimum="0" aria-label="Memory used" {} " " (bytes(used)) " of " (bytes(limit)) } }
         }
     }
 }

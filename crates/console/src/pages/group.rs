@@ -82,7 +82,7 @@ fn features(visit: &Visit, group: &FeatureGroup, profile: Option<&FeatureGroupPr
     found.sort_by_key(|(_, profile)| !profile.is_some_and(FeatureProfile::has_drifted));
     let (shown, pages) = paginate(visit, &found);
     let header =
-        ["Feature", "Type", "Nulls", "Distribution", "5% · median · 95%, or most frequent", "Written", "Served"];
+        ["Feature", "Written", "Served", "Type", "Nulls", "Distribution", "5% · median · 95%, or most frequent"];
     html! {
         section {
             h2 { "Features" }
@@ -111,6 +111,8 @@ fn feature_row(group: &FeatureGroup, feature: &Feature, profile: Option<&Feature
     html! {
         tr {
             th scope="row" { (feature_link(&group.short_reference(), &feature.name)) }
+            td { @if let Some(profile) = profile { (drift_badge(profile, profile.worst_drifts()[0])) } }
+            td { @if let Some(profile) = profile { (drift_badge(profile, profile.worst_drifts()[1])) } }
             td.muted { (feature.type_name()) }
             td { @if let Some(shown) = shown { (null_share(shown)) } }
             td { @if let Some(profile) = profile { (small_histogram(profile)) } }
@@ -120,8 +122,6 @@ fn feature_row(group: &FeatureGroup, feature: &Feature, profile: Option<&Feature
                 @else if feature.ordinal == group.event_time { (muted("event time")) }
                 @else if let Some(shown) = shown { (typical_values(shown)) }
             }
-            td { @if let Some(profile) = profile { (drift_badge(profile, profile.worst_drifts()[0])) } }
-            td { @if let Some(profile) = profile { (drift_badge(profile, profile.worst_drifts()[1])) } }
         }
     }
 }
@@ -133,7 +133,7 @@ pub(super) fn expectations(group: &FeatureGroup, profile: &FeatureGroupProfile, 
         rule_of(text).is_some_and(|rule| feature.zip(rule.feature()).is_none_or(|(one, other)| one.ordinal == other))
     };
     let results: Vec<_> = profile.expectations.iter().filter(|result| concerns(&result.expectation)).collect();
-    let rows = html! { @for result in &results { tr { td { code { (result.expectation) } } td { (expectation_badge(result)) } td { (result.observed) } } } };
+    let rows = html! { @for result in &results { tr { td { (expectation_badge(result)) } td { code { (result.expectation) } } td { (result.observed) } } } };
     html! {
         section {
             h2 { "Expectations" }
@@ -143,7 +143,7 @@ pub(super) fn expectations(group: &FeatureGroup, profile: &FeatureGroupProfile, 
                 p.muted { "There are none. This sets them for the group:" }
                 pre { "granary feature-group expect " (group.name) " 'freshness <= 10m'" }
             } @else {
-                (table("Expectations", &["Rule", "Result", "Observed"], rows))
+                (table("Expectations", &["Result", "Rule", "Observed"], rows))
             }
         }
     }

@@ -40,7 +40,7 @@ pub(crate) async fn list(visit: &Visit) -> Result<Page, Error> {
         .map(|(group, profile)| row(visit, group, profile))
         .collect::<Result<Vec<_>, _>>()?;
     let (shown, pages) = paginate(visit, &rows);
-    let header = ["Feature group", "Features", "Newest event", "Events", "Most nulls", "Drift", "Expectations", "Tags"];
+    let header = ["Feature group", "Drift", "Expectations", "Newest event", "Events", "Most nulls", "Features", "Tags"];
     let body = html! {
         h1 { "Feature groups" }
         (search_form("Name of a group or feature, owner, or tag", visit))
@@ -139,14 +139,15 @@ fn table_row(visit: &Visit, Row { group, profile }: &Row) -> Markup {
             th scope="row" {
                 (group_link(&group.name))
                 @if group.schedule.is_some() { " " span.badge { "scheduled" } }
+                @if group.serving_log.is_some() { " " span.badge { "log" } }
                 @if !group.is_ready() { " " span.badge { "not ready" } }
             }
-            td { (count(group.schema.features().len() as u64)) @for feature in found.take(MATCHES_MAX) { " · " (feature_link(&group.name, &feature.name)) } }
             @match (profile, &group.view) {
                 (_, Some(view)) => td colspan="5" { "window view of " (group_link(&view.source_name)) },
                 (Some(profile), None) => (statistics_cells(visit, group, profile)),
                 (None, None) => td colspan="5" { (muted("no statistics to show")) },
             }
+            td { (count(group.schema.features().len() as u64)) @for feature in found.take(MATCHES_MAX) { " · " (feature_link(&group.name, &feature.name)) } }
             td { (tag_badges(group.tags.iter().take(MATCHES_MAX))) }
         }
     }
@@ -157,6 +158,20 @@ fn statistics_cells(visit: &Visit, group: &FeatureGroup, profile: &FeatureGroupP
     let is_compared = profile.features.iter().any(|feature| !feature.drifts.is_empty());
     let passed = profile.expectations.iter().filter(|result| result.state() == ExpectationState::Passed).count();
     html! {
+        td.nowrap {
+            @match profile.drifted_count() {
+                0 if is_compared => (badge(true, "stable")),
+                0 => (muted("not compared")),
+                drifted => (badge(false, &format!("{drifted} drifted"))),
+            }
+        }
+        td.nowrap {
+            @match profile.failed_count() {
+                0 if passed > 0 => (badge(true, &format!("{passed} passed"))),
+                0 => (muted(if profile.expectations.is_empty() { "none" } else { "unknown" })),
+                failed => (badge(false, &format!("{failed} failed"))),
+            }
+        }
         td {
             @match profile.newest_event_us {
                 Some(newest_us) => (age(newest_us, visit.now_us())),
@@ -170,20 +185,6 @@ fn statistics_cells(visit: &Visit, group: &FeatureGroup, profile: &FeatureGroupP
         td.nowrap {
             @if let Some((feature, written)) = nulls.max_by(|one, other| one.1.null_share.total_cmp(&other.1.null_share)) {
                 (null_share(written)) @if written.null_share > 0.0 { " " (feature_link(&group.name, &feature.name)) }
-            }
-        }
-        td.nowrap {
-            @match profile.drifted_count() {
-                0 if is_compared => (badge(true, "stable")),
-                0 => (muted("not compared")),
-                drifted => (badge(false, &format!("{drifted} drifted"))),
-            }
-        }
-        td.nowrap {
-            @match profile.failed_count() {
-                0 if passed > 0 => (badge(true, &format!("{passed} passed"))),
-                0 => (muted(if profile.expectations.is_empty() { "none" } else { "unknown" })),
-                failed => (badge(false, &format!("{failed} failed"))),
             }
         }
     }

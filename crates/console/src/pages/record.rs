@@ -18,10 +18,14 @@ use crate::layout::{Page, Section, badge, facts, feature_link, group_link, muted
 const EVENTS_MAX: usize = 30;
 /// The range of fewer rows is too narrow to judge a value by.
 const RANGE_ROWS_MIN: u64 = 1_000;
-/// The columns of an event before its features, and how a feature's history is ordered.
+/// The columns of an event before its features.
 const PROVENANCE: &str = "granary_event_time, \
     CASE WHEN granary_sequence IS NULL THEN granary_operation || ', from a file' ELSE granary_operation END AS granary_how, \
     write_time, granary_principal";
+const FIRST_FEATURE: usize = 4;
+/// The last two columns: the stamp of the row, and for the marker of a revert the stamp of the events that it takes back.
+const STAMPS: &str = "granary_write_stamp, granary_reverted_stamp";
+/// A marker has the event time of the events that it takes back, so it comes before them.
 const ORDER: &str = "ORDER BY granary_event_time DESC, granary_event_nanos DESC, granary_write_stamp DESC";
 
 pub(super) fn form(group: &FeatureGroup, identifier: &str) -> Markup {
@@ -29,6 +33,7 @@ pub(super) fn form(group: &FeatureGroup, identifier: &str) -> Markup {
         form action=(url(&format!("groups/{}/record", group.short_reference()))) {
             label { "Look up a record by " (group.record_identifier_feature().name) input name="id" value=(identifier) required; }
             button { "Show the record" }
+            @if group.online.is_some() { a.beside href=(url(&format!("groups/{}/records", group.short_reference()))) { "Browse the records" } }
         }
     }
 }
@@ -89,7 +94,7 @@ async fn history(
     let rest = format!("FROM \"{}$raw\" WHERE \"{}\" = {literal} {ORDER}", group.short_reference(), key.name);
     let columns: String = features.iter().map(|feature| format!(", \"{}\"", feature.name)).collect();
     Ok((
-        run(visit, &format!("SELECT {PROVENANCE}{columns} {rest} LIMIT {EVENTS_MAX}"), EVENTS_MAX).await?,
+        run(visit, &format!("SELECT {PROVENANCE}{columns}, {STAMPS} {rest} LIMIT {EVENTS_MAX}"), EVENTS_MAX).await?,
         format!("SELECT * {rest}"),
     ))
 }
@@ -97,7 +102,8 @@ async fn history(
 fn online_facts(visit: &Visit, record: &OnlineRecord, history: Option<&Rows>) -> Markup {
     let (event_us, now_us) = (record.event_time.micros(), visit.now_us());
     let is_online_event = |cells: &&Vec<Option<String>>| {
-        cells[0].as_deref() == Some(&time(event_us)) && cells[1].as_deref() == Some("put")
+        let is_put = cells[1].as_deref().is_some_and(|how| how.starts_with("put"));
+        cells[0].as_deref() == Some(&time(event_us)) && is_put && history.is_some_and(|rows| !is_reverted(rows, cells))
     };
     let writer = match history.and_then(|rows| rows.cells.iter().find(is_online_event)) {
         Some(cells) => cells[3].as_ref().map_or_else(|| muted("anonymous"), |principal| html! { (principal) }),
@@ -125,14 +131,18 @@ pub(super) fn values(
         html! {
             tr {
                 th scope="row" { (feature_link(&group.short_reference(), &feature.name)) }
-                td { @match &value { Some(value) => code { (shortened(&value.text())) }, None => (muted("null")) } }
-                td { @if let Some(profile) = profile { (how_usual(value.as_ref().map_or(Observed::Null, ValueRef::observed), profile)) } }
+                td.wraps { @match &value { Some(value) => code { (shortened(&value.text())) }, None => (muted("null")) } }
+                td.wraps {
+                    @if let Some(profile) = profile {
+                        (how_usual(value.as_ref().map_or(Observed::Null, ValueRef::observed), profile))
+                        @if profile.has_drifted() { " " (drift_badge(profile, profile.findings().next())) }
+                    }
+                }
                 td.nowrap { @if let Some(reference) = reference { (typical_values(reference)) } }
-                td { @if let Some(profile) = profile.filter(|it| it.has_drifted()) { (drift_badge(profile, profile.findings().next())) } }
             }
         }
     };
-    let header = ["Feature", "Value", "How usual it is", "5% · median · 95%, or most frequent", "Drift"];
+    let header = ["Feature", "Value", "How usual it is", "5% · median · 95%, or most frequent"];
     table(&format!("Values of {}", group.name), &header, html! { @for feature in features { (row(feature)) } })
 }
 
@@ -177,15 +187,25 @@ fn events(rows: &Rows, features: &[&Feature]) -> Markup {
         .into_iter()
         .chain(features.iter().map(|it| it.name.as_str()))
         .collect();
+    let counts = |cells: &&Vec<Option<String>>| !is_reverted(rows, cells) && cells[cells.len() - 1].is_none();
     let body = html! {
         @for (index, cells) in rows.cells.iter().enumerate() {
-            tr {
-                @for (column, cell) in cells.iter().enumerate() {
-                    @let has_changed = column >= 4 && rows.cells.get(index + 1).is_some_and(|before| before[column] != *cell);
-                    td.changed[has_changed] { @match cell { Some(text) => (text), None => (muted(if column == 3 { "anonymous" } else { "null" })) } }
+            @let before = rows.cells[index + 1..].iter().find(counts).filter(|_| counts(&cells));
+            tr.reverted[is_reverted(rows, cells)] {
+                @for (column, cell) in cells[..header.len()].iter().enumerate() {
+                    td.changed[column >= FIRST_FEATURE && before.is_some_and(|before| before[column] != *cell)] {
+                        @match cell { Some(text) => (text), None => (muted(if column == 3 { "anonymous" } else { "null" })) }
+                        @if column == 0 && is_reverted(rows, cells) { " " (badge(false, "reverted")) }
+                    }
                 }
             }
         }
     };
     html! { .rows { (table("Events", &header, body)) } }
+}
+
+/// Whether a marker among the rows takes back an event.
+fn is_reverted(rows: &Rows, event: &[Option<String>]) -> bool {
+    let [.., stamp @ Some(_), None] = event else { return false };
+    rows.cells.iter().any(|marker| marker.last() == Some(stamp))
 }

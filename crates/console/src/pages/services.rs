@@ -17,7 +17,7 @@ use super::{lineage, monitoring};
 use crate::Visit;
 use crate::format::{age, count, duration, shortened};
 use crate::layout::{
-    Page, Section, badge, escape, feature_link, group_link, matches, paginate, search_form, service_url, table,
+    Page, Section, badge, feature_link, group_link, matches, paginate, record_url, search_form, service_url, table,
     tag_badges, url, with_commas,
 };
 
@@ -34,13 +34,15 @@ pub(super) fn visible_services(visit: &Visit) -> Result<Vec<Arc<FeatureService>>
     Ok(services)
 }
 
+pub(super) fn is_found(search: &str, service: &FeatureService) -> bool {
+    let tags = service.tags.iter().flat_map(|(key, value)| [key, value]);
+    matches(search, [&service.name, &service.description].into_iter().chain(tags).map(String::as_str))
+}
+
 pub(crate) fn list(visit: &Visit) -> Result<Page, Error> {
     visit.caller.authorize(Action::ListFeatureServices, Resource::Cluster)?;
     let (mut services, catalog) = (visible_services(visit)?, visit.console.query.catalog());
-    services.retain(|service| {
-        let tags = service.tags.iter().flat_map(|(key, value)| [key, value]);
-        matches(visit.parameter("q"), [&service.name, &service.description].into_iter().chain(tags).map(String::as_str))
-    });
+    services.retain(|service| is_found(visit.parameter("q"), service));
     let (shown, pages) = paginate(visit, &services);
     let rows = html! {
         @for service in shown {
@@ -155,7 +157,7 @@ async fn selected(visit: &Visit, selection: &ServiceSelection, group: &Arc<Featu
                         },
                         None => (badge(false, "The record does not exist, is deleted, has expired or is older than the look-back")),
                     }
-                    " · " a href=(url(&format!("groups/{}/record?id={}", group.short_reference(), escape(identifier)))) { "History of the record" }
+                    " · " a href=(record_url(&group.short_reference(), identifier)) { "History of the record" }
                 }
                 (values(group, &features, record.as_ref(), profile.as_ref().ok()))
             },

@@ -87,7 +87,7 @@ fn describe(visit: &Visit, set: &SavedTrainingSet, profiles: &Profiles) -> Marku
                 a href=(lineage_url(&set.name, LineageNode::TRAINING_SET)) { "Open the lineage" }
             }
             @if !set.labels.is_empty() { p { "Labels: " code { (set.labels) } } }
-            (table(&format!("Joins of {}", set.name), &["Feature group", "Table version", "Key", "Look-back", "Features", "Drift since"], rows))
+            (table(&format!("Joins of {}", set.name), &["Feature group", "Drift since", "Table version", "Key", "Look-back", "Features"], rows))
             @if set.lost_because.is_empty() {
                 pre { "granary training-set rebuild " (set.name) " --to " (set.name) ".parquet" }
             } @else {
@@ -105,13 +105,6 @@ fn join_row(set: &SavedTrainingSet, join: &JoinedFeatureGroup, profile: Option<&
     html! {
         tr {
             th scope="row" { (group_link(group)) }
-            td { @if let Some(AsOf::Version(version)) = join.as_of { (version) } }
-            td { (join.spine_key_column) }
-            td { @if join.look_back_seconds > 0 { (duration(join.look_back_seconds)) } @else { (muted("no limit")) } @if join.ignore_ttl { ", TTL ignored" } }
-            td {
-                (with_commas(join.feature_names.iter().take(FEATURES_MAX).map(|name| feature_link(group, name))))
-                @if join.feature_names.len() > FEATURES_MAX { " and " (join.feature_names.len() - FEATURES_MAX) " more" }
-            }
             td {
                 @if compared.is_empty() { (muted("not compared")) }
                 @else if drifted.is_empty() { (badge(true, "stable")) }
@@ -119,6 +112,13 @@ fn join_row(set: &SavedTrainingSet, join: &JoinedFeatureGroup, profile: Option<&
                     (badge(false, &format!("{} drifted", drifted.len())))
                     " " (with_commas(drifted.iter().take(FEATURES_MAX).map(|feature| feature_link(group, &feature.name))))
                 }
+            }
+            td { @if let Some(AsOf::Version(version)) = join.as_of { (version) } }
+            td { (join.spine_key_column) }
+            td { @if join.look_back_seconds > 0 { (duration(join.look_back_seconds)) } @else { (muted("no limit")) } @if join.ignore_ttl { ", TTL ignored" } }
+            td {
+                (with_commas(join.feature_names.iter().take(FEATURES_MAX).map(|name| feature_link(group, name))))
+                @if join.feature_names.len() > FEATURES_MAX { " and " (join.feature_names.len() - FEATURES_MAX) " more" }
             }
         }
     }
