@@ -181,6 +181,7 @@ fn group_of_50() -> FeatureGroup {
         schedule: None,
         view_version: None,
         declared_retention_seconds: None,
+        serving_log: None,
         event_time: FeatureOrdinal(0),
         online: None,
         offline: None,

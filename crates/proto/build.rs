@@ -13,7 +13,7 @@ const ENCODED: [&str; 3] = ["GetRecordResponse", "BatchGetRecordResponse", "Scan
 const RAW: [&str; 2] = ["PutRecordRequest", "BatchWriteRecordRequest"];
 
 /// Messages of `granary.v1` that the command line prints as JSON, field by field.
-const SERIALIZED: [&str; 25] = [
+const SERIALIZED: [&str; 29] = [
     "AcceptDataLossResponse",
     "DefinitionChange",
     "DefinitionPlan",
@@ -22,6 +22,10 @@ const SERIALIZED: [&str; 25] = [
     "Drift",
     "RecordTimes",
     "ServedFreshness",
+    "Logging",
+    "Skew",
+    "SkewCause",
+    "SkewReport",
     "Lineage",
     "LineageEdge",
     "LineageNode",
@@ -82,6 +86,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .btree_map(".granary.internal.v1.ViewReply")
         .btree_map(".granary.internal.v1.ViewsState")
         .boxed(".granary.internal.v1.MetaCommand.command.begin_restore")
+        .boxed(".granary.internal.v1.MetaCommand.command.set_serving_log")
+        .boxed(".granary.v1.FeatureGroup.serving_log")
         .build_server(false)
         .codec_path("crate::codec::Codec")
         .extern_path(".granary.v1.Doubles", "crate::PackedFixed64<f64>")

@@ -53,6 +53,7 @@ from .saved_sets import SavedTrainingSet
 from .schema import Schema
 from .selection import ServiceVersion
 from .services import FeatureService, ServiceFeature
+from .skew import Skew, SkewReport
 from .store import DevStore, Store, connect, dev
 from .table import Table
 from .training_matrix import TrainingMatrix
@@ -125,6 +126,8 @@ __all__ = [
     "ServiceFeature",
     "ServiceVersion",
     "Session",
+    "Skew",
+    "SkewReport",
     "Store",
     "Table",
     "Throttled",

@@ -7,7 +7,7 @@ from dataclasses import replace
 from functools import partial
 from typing import TYPE_CHECKING, Any, TypedDict, TypeVar, overload
 
-from . import control, joins, offline, result_files, saved_sets
+from . import control, joins, offline, result_files, saved_sets, skew
 from .connection import BULK_TIMEOUT, Call, Connection
 from .empty_joins import warn_of_nulls
 from .errors import InvalidRequest, PermissionDenied
@@ -26,6 +26,8 @@ from .selection import (
     parse_service,
     service_or_features,
 )
+from .services import FeatureService
+from .skew import SkewReport
 from .table import Table
 from .times import Moment
 from .training_matrix import TrainingMatrix, column_names, to_matrix
@@ -300,6 +302,45 @@ class QueryCalls:
         """
         ignored = [ignore] if isinstance(ignore, str) else list(ignore)
         self._connection.run(saved_sets.set_baseline(parse_service(service), training_set or "", ignored, timeout))
+
+    def set_serving_log(
+        self, service: str | ServiceVersion, share: float, *, to: str = "", id_input: str = ""
+    ) -> FeatureService:
+        """Logs a share of the answers of a service's version to a table of the offline store, and returns the version.
+
+        Args:
+            service: Such as `fraud@1`. The name alone means the current version.
+            share: Of the reads, from 0 to 1. 0 stops the logging, and keeps the table.
+            to: The name of a new log; by default such as `fraud_v1_log`.
+            id_input: A request input that identifies a prediction. It becomes the record identifier of a new log, so
+                that `training_set` joins labels with the log by that column.
+
+        Raises:
+            InvalidRequest: For another share, and if the version has a log with another name or identifier.
+        """
+        return self._connection.run(skew.set_serving_log(parse_service(service), share, to, id_input))
+
+    def measure_skew(
+        self,
+        service: str | ServiceVersion,
+        *,
+        since: Moment | None = None,
+        until: Moment | None = None,
+        timeout: float = BULK_TIMEOUT,
+    ) -> SkewReport:
+        """Compares the logged answers of a service's version with a training set for the same keys and moments.
+
+        It first waits until the answers of the period are in the log, which takes up to five seconds.
+
+        Args:
+            service: Such as `fraud@1`. The name alone means the current version.
+            since: The beginning of the period of the reads; by default 24 hours before its end.
+            until: The end of the period; by default now.
+
+        Raises:
+            NotFound: If the version has no serving log.
+        """
+        return self._connection.run(skew.measure_skew(parse_service(service), since, until, timeout))
 
     def delete_training_set(self, name: str, *, timeout: float = BULK_TIMEOUT) -> None:
         """Deletes a saved training set with its labels and its pin. Only its creator and administrators may."""

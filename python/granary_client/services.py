@@ -28,6 +28,8 @@ class FeatureService(ServiceVersion):
         sql: The statement that has defined the version, if there is one.
         expressions: The SQL of each computed feature, by name. These features are not among `features`.
         baseline: The name of the training set against which drift is measured for this version, if one is set.
+        serving_log: The feature group to which answers of this version are logged now, if there is one.
+        logged_share: The share of its reads that is logged, from 0 to 1.
     """
 
     features: list[ServiceFeature] = field(repr=False)
@@ -39,6 +41,8 @@ class FeatureService(ServiceVersion):
     sql: str | None = field(default=None, repr=False)
     expressions: dict[str, str] = field(default_factory=dict, repr=False)
     baseline: str | None = field(default=None, repr=False)
+    serving_log: str | None = field(default=None, repr=False)
+    logged_share: float = field(default=0.0, repr=False)
 
     def _repr_html_(self) -> str:
         facts = {name: getattr(self, name) for name in ("description", "tags", "versions", "created_at")}
@@ -81,6 +85,8 @@ def parse_feature_service(service: wire.FeatureService) -> FeatureService:
         sql=statement.sql or None,
         expressions={feature.name: feature.expression.sql for feature in statement.computed_features},
         baseline=service.baseline.training_set or None,
+        serving_log=service.logging.feature_group or None,
+        logged_share=service.logging.share,
         description=service.description,
         versions=list(service.versions),
         current_version=service.current_version,

@@ -43,6 +43,8 @@ CLASSES = [
     granary.Drift,
     granary.ServedFreshness,
     granary.ExpectationResult,
+    granary.SkewReport,
+    granary.Skew,
     granary.ServiceVersion,
     granary.FeatureService,
     granary.ServiceFeature,

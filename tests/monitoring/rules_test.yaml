@@ -285,3 +285,23 @@ tests:
         eval_time: 40m
         exp_samples: []
       - {expr: *DriftNotChecked, eval_time: 55m, exp_samples: [{value: 1}]}
+
+  - name: one service has little skew and another has much, and the measurement of a third fails in one query service and then in both
+    interval: 1m
+    input_series:
+      - series: granary_skew_ratio{job="granary", feature_service="eta@1", cause="any"}
+        values: 0.04x80
+      - series: granary_skew_ratio{job="granary", feature_service="fraud@1", cause="any"}
+        values: 0.2x80
+      - series: granary_skew_measurement_failing{job="granary", instance="a", feature_service="ads@1"}
+        values: 1x80
+      - series: granary_skew_measurement_failing{job="granary", instance="b", feature_service="ads@1"}
+        values: 0x40 1x40
+    promql_expr_test:
+      - expr: count by (feature_service) (ALERTS{alertname="GranaryServingSkew", alertstate="firing"})
+        eval_time: 35m
+        exp_samples: [{labels: '{feature_service="fraud@1"}', value: 1}]
+      - expr: &SkewNotMeasured count(ALERTS{alertname="GranarySkewNotMeasured", alertstate="firing"})
+        eval_time: 40m
+        exp_samples: []
+      - {expr: *SkewNotMeasured, eval_time: 75m, exp_samples: [{value: 1}]}

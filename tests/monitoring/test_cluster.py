@@ -18,6 +18,23 @@ def view(cluster, producer):
     eventually(lambda: cluster.command("define", "--no-wait", sql))
 
 
+@pytest.fixture(scope="module")
+def model(cluster, view):
+    """A feature service with a baseline, with enough later puts for a verdict, and enough logged answers for a share of skew."""
+    rows = cluster.directory / "shops.csv"
+    rows.write_text("id,time,v\n" + "".join(f"{id},2026-01-01T00:00:00Z,{id % 3}\n" for id in range(200)))
+    cluster.create_group("shops")
+    cluster.command("feature-service", "create", "model", "--with=shops:v")
+    cluster.command("ingest", "--group=shops", rows)
+    spine = 'SELECT id, "time" AS cut FROM shops'
+    cluster.command("training-set", "--spine", spine, "--cut-off=cut", "--service=model", "--name=trained", to="query")
+    eventually(lambda: cluster.command("feature-service", "set-baseline", "model", "trained", to="query"))
+    cluster.command("ingest", "--group=shops", rows)
+    cluster.command("feature-service", "log", "model", "100%")
+    cluster.command("get-features", "--service=model", *(f"id={id}" for id in range(100)))
+    cluster.command("feature-service", "skew", "model", to="query")
+
+
 def test_every_panel_has_data(cluster, view, prometheus):
     def all_have_data():
         cluster.command("sql", "SELECT 1", to="query")
@@ -28,7 +45,7 @@ def test_every_panel_has_data(cluster, view, prometheus):
     eventually(all_have_data)
 
 
-def test_rules_are_evaluated_and_their_metrics_exist(view, prometheus):
+def test_rules_are_evaluated_and_their_metrics_exist(view, model, prometheus):
     used = set(re.findall(r"([\w:]+){", (CHART / "alerts/rules.yaml").read_text()))
     # The controller runs only in Kubernetes.
     used = {name for name in used if not name.startswith("granary_controller_")}

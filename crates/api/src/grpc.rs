@@ -341,6 +341,14 @@ impl FeatureStore for FeatureStoreService {
         self.run("DeleteFeatureService", work).await
     }
 
+    async fn set_serving_log(
+        &self,
+        request: Request<v1::SetServingLogRequest>,
+    ) -> Result<Response<v1::FeatureService>, Status> {
+        let router = router_for(&self.router, &request).await?;
+        self.run("SetServingLog", Box::pin(router.set_serving_log(request.into_inner()))).await
+    }
+
     async fn put_record(
         &self,
         request: Request<RawMessage<v1::PutRecordRequest>>,

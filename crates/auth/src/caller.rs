@@ -77,7 +77,7 @@ enum Decision {
         is_allowed: bool,
     },
     ByPolicies(Verdict),
-    /// A view is refused because of its source.
+    /// A view or a serving log is refused because of its source.
     BySource(Verdict),
 }
 
@@ -103,7 +103,7 @@ impl Decision {
             Self::ByPolicies(Verdict::Permitted(id)) => format!("statement {id} permits it"),
             Self::ByPolicies(Verdict::Forbidden(id)) => format!("statement {id} forbids it"),
             Self::BySource(verdict) => format!(
-                "a view needs the same permission on its source and on the features that it reads, and {}",
+                "a view or a serving log needs the same permission on its source and on the features that it reads, and {}",
                 Self::ByPolicies(verdict.clone()).reason()
             ),
         }
@@ -430,10 +430,10 @@ impl Caller {
         let context = || entities::context(connection, authorizer.runtime.now_millis());
         let (verdict, mut hidden) = policies.decide(&credential.principal, action, resource, context);
         if let (Resource::Group(group), Verdict::Permitted(_)) = (resource, &verdict)
-            && group.view_version.is_some()
+            && (group.view_version.is_some() || group.serving_log.is_some())
             && action.group() == Action::ReadFeature.group()
         {
-            let decide_input = |id| {
+            let decide_input = |id, action| {
                 if authorizer.catalog.get().is_some_and(|catalog| catalog.borrow().is_dropped(id)) {
                     return Ok((Verdict::NotPermitted, HiddenFeatures::default()));
                 }
@@ -444,7 +444,7 @@ impl Caller {
                 Ok::<_, Error>(policies.decide(&credential.principal, action, Resource::Group(&input), context))
             };
             if let Some(view) = &group.view {
-                let inherited = match decide_input(view.source)? {
+                let inherited = match decide_input(view.source, action)? {
                     (Verdict::Permitted(_), of_source) => hidden.inherit(view, &of_source),
                     (refusal, _) => Err(refusal),
                 };
@@ -452,8 +452,10 @@ impl Caller {
                     return plain(Decision::BySource(refusal));
                 }
             }
-            for input in group.schedule.iter().flat_map(|view| &view.inputs) {
-                let (of_input, hidden) = decide_input(input.group)?;
+            // A serving log has online values, which may never have been in a history.
+            let actions = [action].into_iter().chain(group.serving_log.as_ref().map(|_| Action::GetRecord));
+            for (input, action) in actions.flat_map(|action| group.inputs().iter().map(move |it| (it, action))) {
+                let (of_input, hidden) = decide_input(input.group, action)?;
                 let of_feature = hidden.refusal_of(&input.features);
                 if let refusal @ (Verdict::Forbidden(_) | Verdict::NotPermitted) = of_feature.unwrap_or(of_input) {
                     return plain(Decision::BySource(refusal));

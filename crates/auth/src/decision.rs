@@ -69,12 +69,12 @@ impl HiddenFeatures {
     }
 
     /// The features of a view that are computed from the hidden features of its inputs. A hidden key hides all features, and so does
-    /// any hidden input of a scheduled view. Empty for a group that is no view.
+    /// any hidden input of a scheduled view or a serving log. Empty for other groups.
     pub(crate) fn of_view(group: &FeatureGroup, hidden_in: impl Fn(FeatureGroupId) -> Self) -> Self {
         let mut inherited = Self::default();
         let of_key = group.view.as_ref().and_then(|view| inherited.inherit(view, &hidden_in(view.source)).err());
-        let inputs = group.schedule.iter().flat_map(|view| &view.inputs);
-        let mut of_inputs = inputs.filter_map(|input| hidden_in(input.group).refusal_of(&input.features));
+        let mut of_inputs =
+            group.inputs().iter().filter_map(|input| hidden_in(input.group).refusal_of(&input.features));
         if let Some(verdict) = of_key.or_else(|| of_inputs.next()) {
             let features = group.schema.features().iter().map(|feature| feature.ordinal);
             inherited.add(&features.filter(|it| !group.is_key_or_event_time(*it)).collect::<Vec<_>>(), &verdict);

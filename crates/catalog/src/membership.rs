@@ -11,7 +11,7 @@ use crate::{Error, ReplicaEntry};
 /// be written only once [`Membership::cluster_version`] has reached it.
 ///
 /// A cluster has version 0 while it is being created. Version 4 is the first that any cluster of this format has had.
-pub const CLUSTER_VERSION: u32 = 10;
+pub const CLUSTER_VERSION: u32 = 11;
 
 /// The first cluster version with batches of definitions and versions of views.
 pub const COMPUTED_FEATURES_VERSION: u32 = 6;
@@ -27,6 +27,8 @@ pub const BACKUP_VERSION: u32 = 8;
 pub const QUOTAS_VERSION: u32 = 9;
 /// The first cluster version in which the online write of a revert says which hard deletes stay.
 pub const REVERTS_VERSION: u32 = 10;
+/// The first cluster version whose catalog has baselines and serving logs.
+pub const MONITORING_VERSION: u32 = 11;
 
 /// The changes of a cluster that are requested or in progress.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -108,6 +110,18 @@ impl RaftGroup<'_> {
 }
 
 impl Membership {
+    /// Refuses `subject`, a noun in the plural, until the cluster version is at least `needed`.
+    ///
+    /// # Errors
+    /// `Unavailable`.
+    pub fn check_version(&self, needed: u32, subject: &str) -> Result<(), granary_types::Error> {
+        if self.cluster_version >= needed {
+            return Ok(());
+        }
+        let message = format!("{subject} need a newer cluster version: upgrade all nodes, and resume paused moves");
+        Err(granary_types::Error::new(granary_types::ErrorKind::Unavailable, message))
+    }
+
     pub(crate) fn group<'a>(&'a self, id: ShardId, replicas: &'a [ReplicaEntry]) -> RaftGroup<'a> {
         RaftGroup { id, replicas, moving: self.moves.get(&id), has_first_voters: !self.changed_groups.contains(&id) }
     }

@@ -28,7 +28,7 @@ pub struct FeatureService {
     pub tags: BTreeMap<String, String>,
 }
 
-/// One version of a feature service's list. Only its baseline can change.
+/// One version of a feature service's list. Only its baseline and its logging can change.
 #[derive(Debug, Clone, PartialEq)]
 pub struct ServiceVersion {
     /// 1 for the first version, then one more for each.
@@ -41,6 +41,8 @@ pub struct ServiceVersion {
     pub statement: Option<Arc<v1::ServiceStatement>>,
     /// What drift is measured against.
     pub baseline: Option<Arc<v1::Baseline>>,
+    /// Set while a share of its answers is logged.
+    pub logging: Option<Arc<v1::Logging>>,
 }
 
 /// Features of one group.
@@ -92,6 +94,12 @@ impl FeatureService {
         (xxhash_rust::xxh3::xxh3_64_with_seed(self.name.as_bytes(), seed) as u32).max(1)
     }
 
+    /// Whether a group is the serving log of a version.
+    pub fn is_logged_in(&self, version: &ServiceVersion, group: &FeatureGroup) -> bool {
+        let own = (&self.name, version.version, version.created_at_ms);
+        group.serving_log.as_ref().is_some_and(|log| (&log.service, log.version, log.version_created_at_ms) == own)
+    }
+
     /// Describes the service for users, at one of its versions. `group_of` finds its groups.
     pub(crate) fn describe<'a>(
         &self,
@@ -107,6 +115,7 @@ impl FeatureService {
             tags: self.tags.clone().into_iter().collect(),
             statement: version.statement.as_deref().cloned(),
             baseline: version.baseline.as_deref().cloned(),
+            logging: version.logging.as_deref().cloned(),
             created_at_ms: self.created_at_ms,
             version_created_at_ms: version.created_at_ms,
             versions: self.versions.iter().map(|version| version.version).collect(),
@@ -128,6 +137,7 @@ impl FeatureService {
             selections: version.selections.iter().map(selection_to_wire).collect(),
             statement: version.statement.as_deref().cloned(),
             baseline: version.baseline.as_deref().cloned(),
+            logging: version.logging.as_deref().cloned(),
         };
         ServiceInfo {
             name: self.name.clone(),
@@ -167,6 +177,16 @@ impl FeatureService {
 }
 
 impl ServiceVersion {
+    /// A version without a baseline and without logging.
+    pub(crate) fn new(
+        version: u32,
+        created_at_ms: u64,
+        selections: Vec<ServiceSelection>,
+        statement: Option<Arc<v1::ServiceStatement>>,
+    ) -> Self {
+        Self { version, created_at_ms, selections, statement, baseline: None, logging: None }
+    }
+
     /// How many features a model gets.
     pub fn feature_count(&self) -> usize {
         let selected = || self.selections.iter().map(|selection| selection.features.len()).sum();
@@ -217,6 +237,7 @@ fn version_from_wire(wire: &WireVersion) -> Result<ServiceVersion, Error> {
         selections,
         statement,
         baseline: wire.baseline.clone().map(Arc::new),
+        logging: wire.logging.clone().map(Arc::new),
     })
 }
 

@@ -142,6 +142,7 @@ impl CatalogState {
             Command::CreateFeatureService(create) => self.create_service(create).map(Outcome::FeatureService),
             Command::UpdateFeatureService(update) => self.update_service(update).map(Outcome::FeatureService),
             Command::SetBaseline(set) => self.set_baseline(set).map(Outcome::FeatureService),
+            Command::SetServingLog(set) => self.set_serving_log(set).map(Outcome::FeatureService),
             Command::DeleteFeatureService(delete) => self.delete_service(delete).map(|()| Outcome::Done(true)),
             Command::Define(define) => self.define(define).map(|()| Outcome::Done(true)),
             Command::Batch(batch) => self.apply_batch(index, batch)?.map(|()| Outcome::Done(true)),

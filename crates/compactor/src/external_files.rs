@@ -89,9 +89,8 @@ impl FileImporter {
         for round in 0_usize.. {
             self.runtime.sleep(self.interval).await;
             let catalog = self.catalog.borrow().clone();
-            // Only its runs write to a scheduled view.
-            let takes_files = |group: &&Arc<FeatureGroup>| group.offline.is_some() && group.schedule.is_none();
-            let groups: Vec<Arc<FeatureGroup>> = catalog.groups().filter(takes_files).cloned().collect();
+            let groups: Vec<Arc<FeatureGroup>> =
+                catalog.groups().filter(|it| it.takes_external_files()).cloned().collect();
             state.retain(&groups.iter().map(|group| group.id).collect());
             for group in &groups {
                 let listed = state.rejected.get(&group.id).map_or(0, RejectedFiles::listed_objects);

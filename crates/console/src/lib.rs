@@ -18,6 +18,7 @@ mod pages;
 mod profile_text;
 mod profiles;
 mod session;
+mod skew_text;
 mod token_seal;
 
 use std::collections::HashMap;
@@ -40,6 +41,7 @@ use granary_types::{Error, ErrorKind};
 pub use format::{ESTIMATE_LEGEND, null_share, typical_values};
 pub use pages::cluster::{ClusterReport, NodeSummary};
 pub use profile_text::{AGE_COLUMNS, age_rows, period};
+pub use skew_text::{SKEW_COLUMNS, skew_rows, skew_summary};
 
 use layout::Page;
 use profiles::Profiles;

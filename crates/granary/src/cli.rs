@@ -259,6 +259,9 @@ async fn run(cli: Cli, config: Config, runtime: Runtime) -> anyhow::Result<()> {
         Command::Sql(args) => Box::pin(sql::run(args, &config, &global)).await,
         Command::ListRecords(args) => scan::list_records(&Context::new(&global)?, args).await,
         Command::Scan(args) => scan::run(&Context::new(&global)?, args, &global).await,
+        Command::FeatureService(command @ feature_service::FeatureServiceCommand::Skew(_)) => {
+            Box::pin(feature_service::run(&Context::for_long_calls(&global)?, command, &runtime)).await
+        }
         command => global.within_timeout(Box::pin(client_command(&Context::new(&global)?, command, &runtime))).await,
     }
 }
@@ -268,7 +271,7 @@ async fn client_command(context: &Context, command: Command, runtime: &Runtime) 
         Command::Access(command) => access::run(context, command, runtime).await,
         Command::Quota(command) => quota::run(context, command).await,
         Command::FeatureGroup(command) => feature_group::run(context, command).await,
-        Command::FeatureService(command) => feature_service::run(context, command).await,
+        Command::FeatureService(command) => feature_service::run(context, command, runtime).await,
         Command::Plan(args) => definitions::plan(context, args).await,
         Command::Export(args) => definitions::export(context, args).await,
         Command::Put(args) => put::run(context, args).await,

@@ -149,6 +149,10 @@ impl FeatureStore for Stub {
         Ok(Response::new(ListFeatureServicesResponse::default()))
     }
 
+    async fn set_serving_log(&self, _: Request<SetServingLogRequest>) -> Result<Response<FeatureService>, Status> {
+        Err(Status::unimplemented(""))
+    }
+
     async fn delete_feature_service(
         &self,
         request: Request<DeleteFeatureServiceRequest>,

@@ -81,7 +81,7 @@ impl Cluster {
         assert!(status.success(), "{arguments:?}");
     }
 
-    /// Creates a group with an expectation, a training set of its first day, and a second day.
+    /// Creates a group with an expectation, a service with a baseline and a measured skew, and later rows.
     fn compare_with_a_training_set(&self) {
         let directory = tempfile::tempdir().expect("a directory");
         let [rows, set] = ["rows.csv", "set.csv"].map(|name| directory.path().join(name).display().to_string());
@@ -92,7 +92,13 @@ impl Cluster {
         self.run(&["feature-group", "expect", "orders", "items >= 0"]);
         self.run(&["load", "orders", &rows]);
         let spine = "--spine=SELECT id, \"time\" AS cut FROM orders WHERE \"time\" < '2026-01-02'";
-        self.run(&["training-set", spine, "--cut-off=cut", "--with=orders:items", "--name=first", "--to", &set]);
+        self.run(&["feature-service", "create", "model", "--with=orders:items"]);
+        self.run(&["training-set", spine, "--cut-off=cut", "--service=model", "--name=first", "--to", &set]);
+        self.run(&["feature-service", "set-baseline", "model", "first"]);
+        self.run(&["ingest", "--group=orders", &rows]);
+        self.run(&["feature-service", "log", "model", "100%"]);
+        self.run(&["get-features", "--service=model", &format!("id:={:?}", Vec::from_iter(0..400))]);
+        self.run(&["feature-service", "skew", "model"]);
     }
 
     fn get(&self, path: &str) -> String {

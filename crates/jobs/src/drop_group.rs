@@ -62,7 +62,8 @@ impl Context {
             let deleted_files =
                 self.drop_all(&job, &former, backups).await.map_err(|error| unfinished("drop", error))?;
             let dropped = job.groups.iter().map(|group| describe_deleted(&self.warehouse, group)).collect();
-            let Kept { until_ms: in_backup_until_ms, not_reached } = self.kept_in_backup(&former, backups);
+            let Kept { until_ms: in_backup_until_ms, mut not_reached } = self.kept_in_backup(&former, backups);
+            not_reached.extend(self.logs_of_dropped(&job)?);
             Ok(Outcome::Drop(DropFeatureGroupResponse { dropped, deleted_files, in_backup_until_ms, not_reached }))
         });
         Operation {
@@ -72,6 +73,20 @@ impl Context {
             details: if backups { json!({ "backups": true }) } else { json!({}) },
             work,
         }
+    }
+
+    /// A line for each serving log that keeps values of the dropped groups.
+    fn logs_of_dropped(&self, job: &RunningJob) -> Result<Vec<String>, Error> {
+        let (catalog, mut lines) = (Arc::clone(&self.catalog.borrow()), Vec::new());
+        for log in catalog.groups_with_deleted().filter(|group| group.serving_log.is_some()) {
+            if log.inputs().iter().any(|input| job.groups.iter().any(|group| group.id == input.group)) {
+                lines.push(match job.caller.may(Action::DescribeFeatureGroup, Resource::Group(log))? {
+                    true => format!("the serving log {:?}, which must be deleted and dropped too", log.name),
+                    false => "a serving log that the caller may not describe".to_owned(),
+                });
+            }
+        }
+        Ok(lines)
     }
 
     /// Returns the number of deleted files.

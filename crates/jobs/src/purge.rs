@@ -1,6 +1,8 @@
 //! `Purge`: erases records from the shards, from the files of all nodes and from the offline tables
 //! (`docs/internals/adr/0030-erasure.md`). A purge that was interrupted is repeated from the beginning.
 
+mod serving_logs;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
@@ -18,12 +20,13 @@ use granary_runtime::Backoff;
 use granary_shard_client::{Deadline, ReplicaCallError, ReplicaPolicy, not_leader};
 use granary_statistics::StatisticsStore;
 use granary_transport::{Channel, ChannelPool};
+use granary_types::identifier::RECORD_IDENTIFIER_LEN_MAX;
 use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupStatus, ShardId, WriteStamp};
 use ring::digest::{SHA256, digest};
 use serde_json::json;
 
 use crate::Error;
-use crate::backup::{BACKUP_TIMEOUT, Kept, authorize_discard};
+use crate::backup::{BACKUP_TIMEOUT, FormerBackups, Kept, authorize_discard};
 use crate::error::unfinished;
 use crate::job::RunningJob;
 use crate::operation::{Operation, work};
@@ -34,6 +37,9 @@ const RECORDS_MAX: usize = 10_000;
 const IDENTIFIER_BYTES_MAX: usize = 512 << 10;
 /// How long a shard may be without a leader.
 const SHARD_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// The most records that are erased by one Raft entry, which has room for so many of the longest identifiers.
+const ENTRY_RECORDS_MAX: usize = IDENTIFIER_BYTES_MAX / RECORD_IDENTIFIER_LEN_MAX;
 
 /// The most single objects that a receipt names.
 const NAMED_OBJECTS_MAX: usize = 1_000;
@@ -57,6 +63,18 @@ const NOT_REACHED: [&str; 11] = [
 struct Target {
     group: Arc<FeatureGroup>,
     records: Vec<String>,
+}
+
+/// The state of a purge that is under way.
+struct Purge<'a> {
+    job: &'a RunningJob,
+    /// The catalog at the beginning.
+    before: Arc<CatalogView>,
+    former: FormerBackups,
+    mentions: Arc<Mentions>,
+    /// The last erasure of each shard, which covers the earlier erasures.
+    erasures: BTreeMap<ShardId, ErasurePoint>,
+    receipt: PurgeReceipt,
 }
 
 impl Context {
@@ -90,10 +108,12 @@ impl Context {
         if backups {
             details["backups"] = true.into();
         }
+        let records = request.records.clone();
         let work = work(move |job| async move {
             job.wait_for_writing_jobs(&self.runtime).await?;
             job.begin_change().await?;
-            let receipt = self.erase(&job, &targets, backups).await.map_err(|error| unfinished("purge", error))?;
+            let receipt =
+                self.erase(&job, (&targets, &records), backups).await.map_err(|error| unfinished("purge", error))?;
             Ok(Outcome::Purge(PurgeReceipt { feature_group, record_hashes, ..receipt }))
         });
         Ok(Operation { request: Request::Purge(request), groups, action: Action::PurgeRecord, details, work })
@@ -113,32 +133,24 @@ impl Context {
         Ok(groups)
     }
 
-    async fn erase(&self, job: &RunningJob, targets: &[Target], backups: bool) -> Result<PurgeReceipt, Error> {
-        let (before, mut receipt) = (Arc::clone(&self.catalog.borrow()), PurgeReceipt::default());
+    /// `records` are the identifiers as the request has them.
+    async fn erase(
+        &self,
+        job: &RunningJob,
+        (targets, records): (&[Target], &[String]),
+        backups: bool,
+    ) -> Result<PurgeReceipt, Error> {
+        let before = Arc::clone(&self.catalog.borrow());
         before.check_no_restore()?;
         let former = self.former_backups().await;
         let mentions = Arc::new(Mentions::of(targets.iter().flat_map(|target| &target.records).map(String::as_str)));
-        // The last erasure of a shard covers its earlier ones.
-        let mut erasures = BTreeMap::new();
-        for Target { group, records } in targets {
-            let mut stamped = Vec::new();
-            job.counted_step("erase from the online store", records.len(), "records");
-            for (shard, records) in by_shard(&before, records)? {
-                let erasure = self.erase_in_shard(shard, group, &records).await?;
-                job.advance(records.len());
-                stamped.extend(records.into_iter().map(|record| (record.to_owned(), WriteStamp(erasure.stamp))));
-                erasures.insert(shard, erasure);
-            }
-            self.erase_in_backup(&former, group.id, &stamped).await?;
-            job.step("erase from the history");
-            self.query.forget_served(group).await;
-            self.query.wait_until_flushed(group.id).await?;
-            self.wait_for_backup(BACKUP_TIMEOUT).await?;
-            self.erase_in_table(group, &stamped, &mentions, &mut receipt).await?;
-            self.erase_in_statistics(group, records).await?;
-            self.query.delete_labels_of_lost_sets(group).await?;
-            job.store.erase_records(group, Some(&mentions)).await?;
+        let mut purge =
+            Purge { job, before, former, mentions, erasures: BTreeMap::new(), receipt: PurgeReceipt::default() };
+        for target in targets {
+            self.erase_target(&mut purge, target).await?;
         }
+        let logs = Box::pin(self.erase_in_serving_logs(&mut purge, records)).await?;
+        let Purge { before, former, mentions, mut erasures, mut receipt, .. } = purge;
         receipt.erased_queries = self.query.erase_queries_that_name(&mentions).await?;
         let ErasedDocuments { queries, not_reached } = self.documents.erase_queries(&mentions).await?;
         receipt.erased_queries += queries;
@@ -146,13 +158,14 @@ impl Context {
         receipt.not_reached.extend(self.erase_in_failed_runs(job, &before).await?);
         // A view that cannot be rebuilt fails the purge, but only after all other traces are gone.
         let rebuilt = self.rebuild_views(job).await;
-        let deleted_groups = self.erase_in_views(job, &before, &mut erasures).await?;
-        let purged_groups = targets.iter().map(|target| target.group.id.0).collect();
+        let deleted_groups = self.erase_in_all_shards(job, (&before, &logs), &mut erasures).await?;
+        let groups: BTreeMap<_, _> = targets.iter().map(|it| &it.group).chain(&logs).map(|it| (it.id.0, it)).collect();
+        let purged_groups = groups.keys().copied().collect();
         let request = RemoveTracesRequest { erasures: erasures.into_values().collect(), purged_groups, deleted_groups };
         self.remove_traces(job, &before, request).await?;
         self.remove_unfinished_puts(job).await?;
         job.step("compute the statistics");
-        for Target { group, .. } in targets {
+        for group in groups.into_values() {
             match group.status {
                 FeatureGroupStatus::Created => self.query.update_statistics(group).await?,
                 FeatureGroupStatus::Deleted | FeatureGroupStatus::Dropping => {
@@ -165,6 +178,31 @@ impl Context {
             self.discard_backups(job, &former).await?;
         }
         Ok(self.complete_receipt(receipt, &before, self.kept_in_backup(&former, backups)))
+    }
+
+    async fn erase_target(&self, purge: &mut Purge<'_>, Target { group, records }: &Target) -> Result<(), Error> {
+        let (job, mut stamped) = (purge.job, Vec::new());
+        job.counted_step("erase from the online store", records.len(), "records");
+        for (shard, records) in by_shard(&purge.before, records)? {
+            let fits = records.iter().map(|it| it.len()).sum::<usize>() <= IDENTIFIER_BYTES_MAX;
+            for records in records.chunks(if fits { RECORDS_MAX } else { ENTRY_RECORDS_MAX }) {
+                let erasure = self.erase_in_shard(shard, group, records).await?;
+                job.advance(records.len());
+                stamped.extend(records.iter().map(|record| ((*record).to_owned(), WriteStamp(erasure.stamp))));
+                purge.erasures.insert(shard, erasure);
+            }
+        }
+        if !stamped.is_empty() {
+            self.erase_in_backup(&purge.former, group.id, &stamped).await?;
+        }
+        job.step("erase from the history");
+        self.query.forget_served(group).await;
+        self.query.wait_until_flushed(group.id).await?;
+        self.wait_for_backup(BACKUP_TIMEOUT).await?;
+        self.erase_in_table(group, &stamped, &purge.mentions, &mut purge.receipt).await?;
+        self.erase_in_statistics(group, records).await?;
+        self.query.delete_labels_of_lost_sets(group).await?;
+        Ok(job.store.erase_records(group, Some(&purge.mentions)).await?)
     }
 
     fn complete_receipt(&self, mut receipt: PurgeReceipt, before: &CatalogView, kept: Kept) -> PurgeReceipt {
@@ -212,17 +250,16 @@ impl Context {
         Err(ApiError::new(error.kind, format!("the feature views {failed:?} {advice}: {error}")).into())
     }
 
-    /// With views, any shard may have had the records' events, so all shards get an erasure.
+    /// With views or serving logs, any shard may have had the records' values, so all shards get an erasure.
     /// Returns the deleted views, whose traces must be removed too.
-    async fn erase_in_views(
+    async fn erase_in_all_shards(
         &self,
         job: &RunningJob,
-        catalog: &CatalogView,
+        (catalog, logs): (&CatalogView, &[Arc<FeatureGroup>]),
         erasures: &mut BTreeMap<ShardId, ErasurePoint>,
     ) -> Result<Vec<u32>, Error> {
         let (live, deleted) = self.views_of(&job.groups);
-        let Some(any) = live.first().or(deleted.first()) else { return Ok(Vec::new()) };
-
+        let Some(any) = live.first().or(deleted.first()).or(logs.first()) else { return Ok(Vec::new()) };
         for shard in catalog.shards() {
             erasures.insert(shard.id, self.erase_in_shard(shard.id, any, &[]).await?);
         }
@@ -400,7 +437,11 @@ fn targets(groups: &[Arc<FeatureGroup>], records: &[String]) -> Result<(Vec<Targ
     let mut canonical = Vec::new();
     for record in records {
         let add = |target: &mut Target| {
-            let text = target.group.parse_identifier(record.clone())?.text();
+            let text = match target.group.parse_identifier(record.clone()) {
+                // A serving log is also searched by its keys, which have other types.
+                Err(_) if target.group.serving_log.is_some() => return Ok(record.clone()),
+                parsed => parsed?.text(),
+            };
             target.records.push(text.clone());
             Ok::<_, ApiError>(text)
         };

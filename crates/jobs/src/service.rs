@@ -59,6 +59,7 @@ impl JobService {
             .maintain_views(Arc::clone(&runner.history_changed), runner.metrics.view_repairs.clone());
         runner.context.query.runtime().spawn_until_shutdown("view repairs", repairs);
         runner.context.query.runtime().spawn_until_shutdown("scheduler", schedule_views(Arc::clone(&runner)));
+        runner.context.query.runtime().spawn_until_shutdown("skew", runner.context.query.monitor_skew());
         runner
             .context
             .query

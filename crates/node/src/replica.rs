@@ -270,6 +270,14 @@ impl Replica {
         self.queue.submit_bulk(writes).await
     }
 
+    /// Refuses the rows of serving logs while the change log is long, so that they leave its room to other writes.
+    pub(crate) fn check_room_for_best_effort(&self) -> Result<(), Error> {
+        if self.queue.bulk.has_long_change_log() {
+            return Err(Error::new(ErrorKind::Overloaded, "the change log has no room for a serving log"));
+        }
+        Ok(())
+    }
+
     /// The index that this replica must have applied before it answers a read, by the read's consistency level.
     ///
     /// # Errors

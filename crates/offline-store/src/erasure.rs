@@ -7,6 +7,7 @@
 //! by the next scan of the directory.
 
 mod file_names;
+mod references;
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;

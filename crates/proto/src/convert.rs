@@ -5,6 +5,7 @@ mod computed;
 mod error;
 mod feature_group;
 mod schedule;
+mod serving_log;
 mod value;
 mod write;
 
@@ -18,6 +19,7 @@ pub use feature_group::{
     type_to_wire,
 };
 pub use schedule::{schedule_to_wire, view_version_to_wire};
+pub use serving_log::{serving_log_from_wire, serving_log_to_wire};
 pub use value::{floats_from_wire, packed_to_wire, value_from_wire, value_to_wire};
 pub use write::{
     cluster_from_wire, cluster_to_wire, idempotency_from_wire, stream_from_wire, stream_to_wire, u128_from_wire,

@@ -32,7 +32,7 @@
 //! * `view_scan` reads the events of a window view from its source: for `view_join`, and through `view_source` for
 //!   repairs.
 //! * `computed_columns` evaluates the expressions of a feature service.
-//! * `baselines` samples the result of a training set that is saved.
+//! * `samples` samples the result of a training set that is saved.
 
 use std::sync::Arc;
 
@@ -258,6 +258,14 @@ impl JoinedGroup {
             signature: Signature::default(),
         };
         Self { group: Arc::clone(group), as_of: None, spec }
+    }
+
+    /// The same join, which adds only the event time of each record, as the column `output`. Not for a window view. In a
+    /// plan it must follow all joins of features.
+    pub(crate) fn event_times(&self, output: String) -> Self {
+        let features = vec![JoinedFeature { feature: provenance::EVENT_TIME.to_owned(), output }];
+        let spec = JoinSpec { features, signature: Signature::default(), ..self.spec.clone() };
+        Self { group: Arc::clone(&self.group), as_of: self.as_of, spec }
     }
 }
 

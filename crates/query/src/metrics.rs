@@ -1,6 +1,6 @@
 //! The query service's metrics, `granary_query_*`.
 
-use prometheus::{HistogramOpts, HistogramVec, IntCounterVec, IntGauge, Opts, Registry};
+use prometheus::{GaugeVec, HistogramOpts, HistogramVec, IntCounterVec, IntGauge, Opts, Registry};
 
 use crate::Error;
 
@@ -29,6 +29,10 @@ pub(crate) struct Metrics {
     pub(crate) join_spilled_bytes: IntCounterVec,
     /// Scans of histories on workers, by outcome.
     pub(crate) distributed_scans: IntCounterVec,
+    /// The share of the logged answers that differ from training, by service and cause.
+    pub(crate) skew: GaugeVec,
+    /// Whether the last measurement of a service's skew has failed.
+    pub(crate) skew_failing: GaugeVec,
 }
 
 impl Metrics {
@@ -37,6 +41,11 @@ impl Metrics {
             let counter = IntCounterVec::new(Opts::new(name, help), labels)?;
             registry.register(Box::new(counter.clone()))?;
             Ok(counter)
+        };
+        let gauges = |name: &str, help: &str, labels: &[&str]| -> Result<GaugeVec, Error> {
+            let gauges = GaugeVec::new(Opts::new(name, help), labels)?;
+            registry.register(Box::new(gauges.clone()))?;
+            Ok(gauges)
         };
         let running = IntGauge::new("granary_query_running_requests", "Requests in progress")?;
         registry.register(Box::new(running.clone()))?;
@@ -56,6 +65,16 @@ impl Metrics {
             running,
             memory,
             seconds,
+            skew: gauges(
+                "granary_skew_ratio",
+                "The share of the logged answers of a day that differ from a training set",
+                &["feature_service", "cause"],
+            )?,
+            skew_failing: gauges(
+                "granary_skew_measurement_failing",
+                "1 while the skew of a service that is logged cannot be measured",
+                &["feature_service"],
+            )?,
             calls: counter("granary_query_requests_total", "Completed requests", &["method", "outcome"])?,
             rows: counter("granary_query_response_rows_total", "Rows in responses", &["method"])?,
             bytes: counter("granary_query_response_bytes_total", "Bytes of Arrow in responses", &["method"])?,

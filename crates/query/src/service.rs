@@ -20,14 +20,14 @@ use granary_proto::convert::status_of;
 use granary_proto::v1::query_server::{Query, QueryServer};
 use granary_proto::v1::{
     FeatureGroupProfile, FeatureService, GetLineageRequest, Lineage, ListTrainingSetsRequest, ListTrainingSetsResponse,
-    OfflineStatusRequest, OfflineStatusResponse, PinTrainingSetRequest, PointInTimeJoinRequest, ProfileRequest,
-    SavedTrainingSet, SetBaselineRequest, SqlRequest, TrainingSetName, TrainingSetRequest, WaitForOfflineRequest,
-    WaitForOfflineResponse,
+    MeasureSkewRequest, OfflineStatusRequest, OfflineStatusResponse, PinTrainingSetRequest, PointInTimeJoinRequest,
+    ProfileRequest, SavedTrainingSet, SetBaselineRequest, SkewReport, SqlRequest, TrainingSetName, TrainingSetRequest,
+    WaitForOfflineRequest, WaitForOfflineResponse,
 };
 use granary_runtime::trace::{self, Operation, Origin};
 use granary_runtime::{MemoryPressure, Runtime, TaskKind};
 use granary_statistics::Profiler;
-use granary_types::{ErrorKind, FeatureGroup};
+use granary_types::{ErrorKind, FeatureGroup, FeatureGroupId};
 use prometheus::IntGauge;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_stream::StreamExt;
@@ -56,6 +56,7 @@ mod offline_wait;
 mod profile;
 mod response_queue;
 mod response_sender;
+mod skew;
 mod table_history;
 mod training_sets;
 mod worker;
@@ -275,6 +276,14 @@ impl Inner {
         };
         caller.authorize(action, Resource::Group(group))?;
         Ok(Arc::clone(group))
+    }
+
+    async fn wait_until_flushed(&self, group: FeatureGroupId) -> Result<(), granary_types::Error> {
+        let waited = self.offline_waiter.wait_for(group).await?;
+        let message = || {
+            format!("the offline store is behind, see `granary status`: events_of_all_groups={}", waited.pending_events)
+        };
+        if waited.caught_up { Ok(()) } else { Err(granary_types::Error::new(ErrorKind::Unavailable, message())) }
     }
 
     fn check_cluster(&self) -> Result<(), granary_types::Error> {
@@ -605,6 +614,12 @@ impl Query for GuardedQueryService {
         let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
         let call = move |inner: Arc<Inner>, caller| inner.profile(caller, request);
         inner.call(Method::Query("profile"), &metadata, caller, call).await
+    }
+
+    async fn measure_skew(&self, request: Request<MeasureSkewRequest>) -> Result<Response<SkewReport>, Status> {
+        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
+        let call = move |inner: Arc<Inner>, caller| inner.measure_skew(caller, request);
+        inner.call(Method::Query(skew::METHOD), &metadata, caller, call).await
     }
 
     async fn get_lineage(&self, request: Request<GetLineageRequest>) -> Result<Response<Lineage>, Status> {

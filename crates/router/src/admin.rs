@@ -12,3 +12,4 @@ mod indirect_access;
 pub(crate) mod policies;
 mod quotas;
 mod reserved_tags;
+mod serving_logs;

@@ -102,15 +102,11 @@ impl Router {
     /// # Errors
     /// `Unavailable`.
     pub async fn check_cluster_version(&self, needed: u32, subject: &str) -> Result<(), Error> {
-        let is_reached = || self.context.view().membership().cluster_version >= needed;
-        if !is_reached() {
+        let check = || self.context.view().membership().check_version(needed, subject);
+        if check().is_err() {
             self.sync_catalog(None).await?;
         }
-        if is_reached() {
-            return Ok(());
-        }
-        let message = format!("{subject} need a newer cluster version: upgrade all nodes, and resume paused moves");
-        Err(Error::new(ErrorKind::Unavailable, message))
+        check()
     }
 }
 

@@ -24,6 +24,7 @@ mod metering;
 mod metrics;
 mod read;
 mod request_timer;
+mod serving_log;
 mod settings;
 mod warm_up;
 mod write;
@@ -84,6 +85,8 @@ enum WriteClass {
     Updates,
     /// Writes of streams and of large batches. Nodes hold them back to leave room for the other classes.
     Bulk,
+    /// Rows of serving logs. Nodes refuse them first.
+    ServingLog,
 }
 
 /// The reads that may share a request: those with one destination and consistency level.
@@ -125,6 +128,7 @@ impl Router {
             shedder: LoadShedder::new(settings.requests_in_flight_max, settings.overload_latency, runtime.instant()),
             write_rounds: WriteRounds::default(),
             planned_services: read::computed::PlanCache::default(),
+            log_queue: serving_log::LogQueue::default(),
             catalog_sync: CatalogSync::new(&runtime, catalog.clone()),
             runtime,
             catalog,
@@ -199,6 +203,7 @@ pub(crate) struct Context {
     shedder: LoadShedder,
     write_rounds: WriteRounds,
     pub(crate) planned_services: read::computed::PlanCache,
+    log_queue: serving_log::LogQueue,
 }
 
 impl Context {

@@ -44,6 +44,10 @@ pub(crate) struct Metrics {
     pub(crate) queued_writes: IntGauge,
     /// Bytes of the writes that are queued or in flight.
     pub(crate) queued_bytes: IntGauge,
+    /// Rows for serving logs, by what has become of them.
+    pub(crate) logged_rows: IntCounterVec,
+    /// The memory of the answers that wait for their serving log.
+    pub(crate) log_queue_bytes: IntGauge,
 }
 
 impl Metrics {
@@ -112,6 +116,15 @@ impl Metrics {
             read_keys: histogram("granary_router_keys_per_request", "Keys in one read request to a node", &COUNTS),
             queued_writes: gauge("granary_router_queued_writes", "Writes that are queued for their shard"),
             queued_bytes: gauge("granary_router_queued_bytes", "Bytes of the writes that are queued or in flight"),
+            logged_rows: vec(
+                "granary_router_serving_log_rows_total",
+                "Rows for serving logs, with the outcome written, queue_full, not_written or invalid",
+                &["outcome"],
+            ),
+            log_queue_bytes: gauge(
+                "granary_router_serving_log_queued_bytes",
+                "Memory of the answers that wait for their log",
+            ),
         }
     }
 

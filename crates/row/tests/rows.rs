@@ -209,6 +209,7 @@ fn group(identifier: u16, event_time: u16, event_kind: FeatureType) -> FeatureGr
         view: None,
         schedule: None,
         view_version: None,
+        serving_log: None,
         declared_retention_seconds: None,
         event_time: FeatureOrdinal(event_time),
         online: Some(OnlineConfig::default()),

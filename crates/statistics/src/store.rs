@@ -11,7 +11,7 @@ use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use granary_offline_store::Warehouse;
 use granary_proto::internal::{StatisticsManifest, Timeline};
-use granary_proto::v1::FeatureGroupProfile;
+use granary_proto::v1::{FeatureGroupProfile, SkewReport};
 use granary_runtime::Runtime;
 use granary_types::FeatureGroup;
 use object_store::path::Path;
@@ -23,6 +23,7 @@ use crate::{Error, compute};
 const MANIFESTS: &str = "manifests";
 const OBJECTS: &str = "objects";
 const PROFILE: &str = "profile";
+const SKEW: &str = "skew";
 /// How often a read starts again because its manifest was replaced meanwhile.
 pub(crate) const READ_ATTEMPTS: usize = 5;
 
@@ -53,6 +54,25 @@ impl StatisticsStore {
             Err(Error::Missing(_)) => Ok(None),
             read => read.map(Some),
         }
+    }
+
+    /// For a serving log, its skew as it was last measured.
+    ///
+    /// # Errors
+    /// [`Error::Table`].
+    pub async fn skew(&self) -> Result<Option<SkewReport>, Error> {
+        match self.read(self.directory.clone().join(SKEW)).await {
+            Err(Error::Missing(_) | Error::Damaged(_)) => Ok(None),
+            read => read.map(Some),
+        }
+    }
+
+    /// Replaces [`Self::skew`].
+    ///
+    /// # Errors
+    /// [`Error::Table`].
+    pub async fn put_skew(&self, report: SkewReport) -> Result<(), Error> {
+        self.write(&self.directory.clone().join(SKEW), report, PutMode::Overwrite).await
     }
 
     /// The numbers for charts over time.

@@ -1,7 +1,7 @@
 //! Relates the [definitions of computed features](crate::computed) to features and feature groups.
 
 use crate::computed::{Expression, Variable, WindowView};
-use crate::schedule::ScheduledView;
+use crate::schedule::{ScheduledView, ViewInput};
 use crate::{Error, ErrorKind, Feature, FeatureGroup, FeatureGroupId, FeatureOrdinal};
 
 impl Expression {
@@ -34,8 +34,12 @@ impl FeatureGroup {
     /// to`.
     ///
     /// # Errors
-    /// `Invalid` if the group is a view.
+    /// `Invalid` if the group is a view or a serving log.
     pub fn check_not_view(&self, what: &str) -> Result<(), Error> {
+        if let Some(log) = &self.serving_log {
+            let (name, service) = (&self.name, log.reference());
+            return Err(Error::invalid(format!("{name:?} cannot be {what}: it is the serving log of {service}")));
+        }
         let how = match (&self.view, &self.schedule) {
             (Some(view), _) => format!("it is computed from feature group {:?}", view.source_name),
             (_, Some(_)) => "it is computed by a scheduled query".to_owned(),
@@ -113,6 +117,20 @@ impl FeatureGroup {
         let mut by_query = self.schedule.iter().flat_map(|view| &view.inputs).filter(|it| it.group == input);
         by_windows.is_some_and(|view| feature.is_none_or(|wanted| view.variables().any(|it| it.ordinal == wanted)))
             || by_query.any(|it| feature.is_none_or(|wanted| it.features.contains(&wanted)))
+    }
+
+    /// The groups whose values a scheduled view or a serving log has, also through other views. Empty for other groups.
+    pub fn inputs(&self) -> &[ViewInput] {
+        match (&self.schedule, &self.serving_log) {
+            (Some(view), _) => &view.inputs,
+            (_, Some(log)) => &log.inputs,
+            (None, None) => &[],
+        }
+    }
+
+    /// Whether the table may get the files of other programs. Only Granary writes to scheduled views and serving logs.
+    pub fn takes_external_files(&self) -> bool {
+        self.offline.is_some() && self.schedule.is_none() && self.serving_log.is_none()
     }
 
     /// Whether this group is a window view of the group `source`.

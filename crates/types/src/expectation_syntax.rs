@@ -191,6 +191,7 @@ mod tests {
             view: None,
             schedule: None,
             view_version: None,
+            serving_log: None,
             declared_retention_seconds: None,
             event_time: FeatureOrdinal(1),
             online: None,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use crate::computed::{ViewVersion, WindowView};
 use crate::schedule::{PERIOD_END, ScheduledView};
+use crate::serving_log::ServingLog;
 use crate::{
     CollectionType, Error, ErrorKind, Expectations, FeatureGroupId, FeatureOrdinal, FeatureType, SchemaVersion, Ttl,
     suggest,
@@ -420,6 +421,8 @@ pub struct FeatureGroup {
     pub schedule: Option<Arc<ScheduledView>>,
     /// Set for both kinds of views.
     pub view_version: Option<ViewVersion>,
+    /// Set if the rows are the answers of a feature service. Only routers write to such a group.
+    pub serving_log: Option<Arc<ServingLog>>,
     /// The retention that a definition has set, where 0 is forever. A query service gives it to the table.
     pub declared_retention_seconds: Option<u64>,
     /// Set if the group has an online store, which keeps the latest values.

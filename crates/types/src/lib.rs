@@ -25,6 +25,7 @@ pub mod packed;
 pub mod record;
 pub mod scalar;
 pub mod schedule;
+pub mod serving_log;
 pub mod spelling;
 pub mod suggest;
 pub mod ttl;

@@ -251,7 +251,7 @@ class Throughput(_message.Message):
     def __init__(self, mode: _Optional[str] = ..., read_units: _Optional[int] = ..., write_units: _Optional[int] = ...) -> None: ...
 
 class FeatureGroup(_message.Message):
-    __slots__ = ("id", "name", "features", "record_identifier_feature", "event_time_feature", "online", "offline", "throughput", "role_arn", "description", "tags", "created_at_ms", "updated_at_ms", "schema_version", "status", "expectations", "expectations_set_at_ms", "key_features", "uses_write_time", "dropped_features", "view", "schedule", "view_version", "declared_retention_seconds")
+    __slots__ = ("id", "name", "features", "record_identifier_feature", "event_time_feature", "online", "offline", "throughput", "role_arn", "description", "tags", "created_at_ms", "updated_at_ms", "schema_version", "status", "expectations", "expectations_set_at_ms", "key_features", "uses_write_time", "dropped_features", "view", "schedule", "view_version", "declared_retention_seconds", "serving_log")
     class TagsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -283,6 +283,7 @@ class FeatureGroup(_message.Message):
     SCHEDULE_FIELD_NUMBER: _ClassVar[int]
     VIEW_VERSION_FIELD_NUMBER: _ClassVar[int]
     DECLARED_RETENTION_SECONDS_FIELD_NUMBER: _ClassVar[int]
+    SERVING_LOG_FIELD_NUMBER: _ClassVar[int]
     id: int
     name: str
     features: _containers.RepeatedCompositeFieldContainer[Feature]
@@ -307,7 +308,40 @@ class FeatureGroup(_message.Message):
     schedule: ScheduledView
     view_version: ViewVersion
     declared_retention_seconds: int
-    def __init__(self, id: _Optional[int] = ..., name: _Optional[str] = ..., features: _Optional[_Iterable[_Union[Feature, _Mapping]]] = ..., record_identifier_feature: _Optional[str] = ..., event_time_feature: _Optional[str] = ..., online: _Optional[_Union[OnlineConfig, _Mapping]] = ..., offline: _Optional[_Union[OfflineConfig, _Mapping]] = ..., throughput: _Optional[_Union[Throughput, _Mapping]] = ..., role_arn: _Optional[str] = ..., description: _Optional[str] = ..., tags: _Optional[_Mapping[str, str]] = ..., created_at_ms: _Optional[int] = ..., updated_at_ms: _Optional[int] = ..., schema_version: _Optional[int] = ..., status: _Optional[_Union[FeatureGroupStatus, str]] = ..., expectations: _Optional[_Iterable[str]] = ..., expectations_set_at_ms: _Optional[int] = ..., key_features: _Optional[_Iterable[str]] = ..., uses_write_time: bool = ..., dropped_features: _Optional[_Iterable[_Union[DroppedFeature, _Mapping]]] = ..., view: _Optional[_Union[WindowView, _Mapping]] = ..., schedule: _Optional[_Union[ScheduledView, _Mapping]] = ..., view_version: _Optional[_Union[ViewVersion, _Mapping]] = ..., declared_retention_seconds: _Optional[int] = ...) -> None: ...
+    serving_log: ServingLog
+    def __init__(self, id: _Optional[int] = ..., name: _Optional[str] = ..., features: _Optional[_Iterable[_Union[Feature, _Mapping]]] = ..., record_identifier_feature: _Optional[str] = ..., event_time_feature: _Optional[str] = ..., online: _Optional[_Union[OnlineConfig, _Mapping]] = ..., offline: _Optional[_Union[OfflineConfig, _Mapping]] = ..., throughput: _Optional[_Union[Throughput, _Mapping]] = ..., role_arn: _Optional[str] = ..., description: _Optional[str] = ..., tags: _Optional[_Mapping[str, str]] = ..., created_at_ms: _Optional[int] = ..., updated_at_ms: _Optional[int] = ..., schema_version: _Optional[int] = ..., status: _Optional[_Union[FeatureGroupStatus, str]] = ..., expectations: _Optional[_Iterable[str]] = ..., expectations_set_at_ms: _Optional[int] = ..., key_features: _Optional[_Iterable[str]] = ..., uses_write_time: bool = ..., dropped_features: _Optional[_Iterable[_Union[DroppedFeature, _Mapping]]] = ..., view: _Optional[_Union[WindowView, _Mapping]] = ..., schedule: _Optional[_Union[ScheduledView, _Mapping]] = ..., view_version: _Optional[_Union[ViewVersion, _Mapping]] = ..., declared_retention_seconds: _Optional[int] = ..., serving_log: _Optional[_Union[ServingLog, _Mapping]] = ...) -> None: ...
+
+class ServingLog(_message.Message):
+    __slots__ = ("feature_service", "version", "version_created_at_ms", "selections", "request_inputs", "computed_features", "inputs")
+    FEATURE_SERVICE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    VERSION_CREATED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    SELECTIONS_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_INPUTS_FIELD_NUMBER: _ClassVar[int]
+    COMPUTED_FEATURES_FIELD_NUMBER: _ClassVar[int]
+    INPUTS_FIELD_NUMBER: _ClassVar[int]
+    feature_service: str
+    version: int
+    version_created_at_ms: int
+    selections: _containers.RepeatedCompositeFieldContainer[LoggedSelection]
+    request_inputs: _containers.RepeatedScalarFieldContainer[int]
+    computed_features: _containers.RepeatedScalarFieldContainer[int]
+    inputs: _containers.RepeatedCompositeFieldContainer[ViewInput]
+    def __init__(self, feature_service: _Optional[str] = ..., version: _Optional[int] = ..., version_created_at_ms: _Optional[int] = ..., selections: _Optional[_Iterable[_Union[LoggedSelection, _Mapping]]] = ..., request_inputs: _Optional[_Iterable[int]] = ..., computed_features: _Optional[_Iterable[int]] = ..., inputs: _Optional[_Iterable[_Union[ViewInput, _Mapping]]] = ...) -> None: ...
+
+class LoggedSelection(_message.Message):
+    __slots__ = ("feature_group_id", "keys", "record", "group_features", "log_features")
+    FEATURE_GROUP_ID_FIELD_NUMBER: _ClassVar[int]
+    KEYS_FIELD_NUMBER: _ClassVar[int]
+    RECORD_FIELD_NUMBER: _ClassVar[int]
+    GROUP_FEATURES_FIELD_NUMBER: _ClassVar[int]
+    LOG_FEATURES_FIELD_NUMBER: _ClassVar[int]
+    feature_group_id: int
+    keys: _containers.RepeatedScalarFieldContainer[int]
+    record: int
+    group_features: _containers.RepeatedScalarFieldContainer[int]
+    log_features: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, feature_group_id: _Optional[int] = ..., keys: _Optional[_Iterable[int]] = ..., record: _Optional[int] = ..., group_features: _Optional[_Iterable[int]] = ..., log_features: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class WindowView(_message.Message):
     __slots__ = ("sql", "source", "source_id", "keys", "arguments", "aggregates")
@@ -591,7 +625,7 @@ class SearchResponse(_message.Message):
     def __init__(self, hits: _Optional[_Iterable[_Union[SearchHit, _Mapping]]] = ..., total: _Optional[int] = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
 class FeatureService(_message.Message):
-    __slots__ = ("name", "description", "version", "selections", "created_at_ms", "version_created_at_ms", "versions", "statement", "current_version", "tags", "baseline")
+    __slots__ = ("name", "description", "version", "selections", "created_at_ms", "version_created_at_ms", "versions", "statement", "current_version", "tags", "baseline", "logging")
     class TagsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -610,6 +644,7 @@ class FeatureService(_message.Message):
     CURRENT_VERSION_FIELD_NUMBER: _ClassVar[int]
     TAGS_FIELD_NUMBER: _ClassVar[int]
     BASELINE_FIELD_NUMBER: _ClassVar[int]
+    LOGGING_FIELD_NUMBER: _ClassVar[int]
     name: str
     description: str
     version: int
@@ -621,7 +656,32 @@ class FeatureService(_message.Message):
     current_version: int
     tags: _containers.ScalarMap[str, str]
     baseline: Baseline
-    def __init__(self, name: _Optional[str] = ..., description: _Optional[str] = ..., version: _Optional[int] = ..., selections: _Optional[_Iterable[_Union[FeatureSelection, _Mapping]]] = ..., created_at_ms: _Optional[int] = ..., version_created_at_ms: _Optional[int] = ..., versions: _Optional[_Iterable[int]] = ..., statement: _Optional[_Union[ServiceStatement, _Mapping]] = ..., current_version: _Optional[int] = ..., tags: _Optional[_Mapping[str, str]] = ..., baseline: _Optional[_Union[Baseline, _Mapping]] = ...) -> None: ...
+    logging: Logging
+    def __init__(self, name: _Optional[str] = ..., description: _Optional[str] = ..., version: _Optional[int] = ..., selections: _Optional[_Iterable[_Union[FeatureSelection, _Mapping]]] = ..., created_at_ms: _Optional[int] = ..., version_created_at_ms: _Optional[int] = ..., versions: _Optional[_Iterable[int]] = ..., statement: _Optional[_Union[ServiceStatement, _Mapping]] = ..., current_version: _Optional[int] = ..., tags: _Optional[_Mapping[str, str]] = ..., baseline: _Optional[_Union[Baseline, _Mapping]] = ..., logging: _Optional[_Union[Logging, _Mapping]] = ...) -> None: ...
+
+class Logging(_message.Message):
+    __slots__ = ("feature_group", "feature_group_id", "share")
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_GROUP_ID_FIELD_NUMBER: _ClassVar[int]
+    SHARE_FIELD_NUMBER: _ClassVar[int]
+    feature_group: str
+    feature_group_id: int
+    share: float
+    def __init__(self, feature_group: _Optional[str] = ..., feature_group_id: _Optional[int] = ..., share: _Optional[float] = ...) -> None: ...
+
+class SetServingLogRequest(_message.Message):
+    __slots__ = ("feature_service", "version", "share", "feature_group", "id_input")
+    FEATURE_SERVICE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    SHARE_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    ID_INPUT_FIELD_NUMBER: _ClassVar[int]
+    feature_service: str
+    version: int
+    share: float
+    feature_group: str
+    id_input: str
+    def __init__(self, feature_service: _Optional[str] = ..., version: _Optional[int] = ..., share: _Optional[float] = ..., feature_group: _Optional[str] = ..., id_input: _Optional[str] = ...) -> None: ...
 
 class Baseline(_message.Message):
     __slots__ = ("training_set", "training_set_created_at_ms", "ignored_features", "set_by", "set_at_ms")

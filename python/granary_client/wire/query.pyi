@@ -324,6 +324,58 @@ class SetBaselineRequest(_message.Message):
     ignored_features: _containers.RepeatedScalarFieldContainer[str]
     def __init__(self, feature_service: _Optional[str] = ..., version: _Optional[int] = ..., training_set: _Optional[str] = ..., ignored_features: _Optional[_Iterable[str]] = ...) -> None: ...
 
+class MeasureSkewRequest(_message.Message):
+    __slots__ = ("feature_service", "version", "since_us", "until_us")
+    FEATURE_SERVICE_FIELD_NUMBER: _ClassVar[int]
+    VERSION_FIELD_NUMBER: _ClassVar[int]
+    SINCE_US_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_US_FIELD_NUMBER: _ClassVar[int]
+    feature_service: str
+    version: int
+    since_us: int
+    until_us: int
+    def __init__(self, feature_service: _Optional[str] = ..., version: _Optional[int] = ..., since_us: _Optional[int] = ..., until_us: _Optional[int] = ...) -> None: ...
+
+class SkewReport(_message.Message):
+    __slots__ = ("feature_service", "since_us", "until_us", "computed_at_us", "logged_rows", "total", "features")
+    FEATURE_SERVICE_FIELD_NUMBER: _ClassVar[int]
+    SINCE_US_FIELD_NUMBER: _ClassVar[int]
+    UNTIL_US_FIELD_NUMBER: _ClassVar[int]
+    COMPUTED_AT_US_FIELD_NUMBER: _ClassVar[int]
+    LOGGED_ROWS_FIELD_NUMBER: _ClassVar[int]
+    TOTAL_FIELD_NUMBER: _ClassVar[int]
+    FEATURES_FIELD_NUMBER: _ClassVar[int]
+    feature_service: str
+    since_us: int
+    until_us: int
+    computed_at_us: int
+    logged_rows: int
+    total: Skew
+    features: _containers.RepeatedCompositeFieldContainer[Skew]
+    def __init__(self, feature_service: _Optional[str] = ..., since_us: _Optional[int] = ..., until_us: _Optional[int] = ..., computed_at_us: _Optional[int] = ..., logged_rows: _Optional[int] = ..., total: _Optional[_Union[Skew, _Mapping]] = ..., features: _Optional[_Iterable[_Union[Skew, _Mapping]]] = ...) -> None: ...
+
+class Skew(_message.Message):
+    __slots__ = ("name", "compared_rows", "differing_rows", "causes")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    COMPARED_ROWS_FIELD_NUMBER: _ClassVar[int]
+    DIFFERING_ROWS_FIELD_NUMBER: _ClassVar[int]
+    CAUSES_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    compared_rows: int
+    differing_rows: int
+    causes: _containers.RepeatedCompositeFieldContainer[SkewCause]
+    def __init__(self, name: _Optional[str] = ..., compared_rows: _Optional[int] = ..., differing_rows: _Optional[int] = ..., causes: _Optional[_Iterable[_Union[SkewCause, _Mapping]]] = ...) -> None: ...
+
+class SkewCause(_message.Message):
+    __slots__ = ("cause", "rows", "example_log_id")
+    CAUSE_FIELD_NUMBER: _ClassVar[int]
+    ROWS_FIELD_NUMBER: _ClassVar[int]
+    EXAMPLE_LOG_ID_FIELD_NUMBER: _ClassVar[int]
+    cause: str
+    rows: int
+    example_log_id: str
+    def __init__(self, cause: _Optional[str] = ..., rows: _Optional[int] = ..., example_log_id: _Optional[str] = ...) -> None: ...
+
 class ProfileRequest(_message.Message):
     __slots__ = ("feature_group", "training_set", "written_since_us")
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]

@@ -69,6 +69,8 @@ GRPC = {
     "Search": ("Search", {"resource": "SEARCH_RESOURCE_FEATURE_GROUP"}),
     "CreateFeatureService": ("CreateFeatureService", {"name": "new", "selections": SELECTIONS}),
     "SetBaseline": ("SetBaseline", {"feature_service": "pay"}),
+    "SetServingLog": ("UpdateFeatureService", {"feature_service": "pay"}),
+    "MeasureSkew": ("DescribeFeatureService", {"feature_service": "logged", "until_us": 1}),
     "UpdateFeatureService": ("UpdateFeatureService", {"name": "pay", "selections": [GROUP]}),
     "DescribeFeatureService": ("DescribeFeatureService", {"name": "pay"}),
     "ListFeatureServices": ("ListFeatureServices", {}),
@@ -272,6 +274,9 @@ def populate(cluster):
     admin.call("CreateFeatureGroup", **definition("gone"))
     admin.call("DeleteFeatureGroup", name="gone")
     admin.call("CreateFeatureService", name="pay", selections=SELECTIONS)
+    admin.call("CreateFeatureService", name="logged", selections=SELECTIONS)
+    for share in (1, 0):
+        admin.call("SetServingLog", feature_service="logged", share=share)
     view = "CREATE FEATURE VIEW cities AS SELECT city, max(salary) OVER last ('1h') AS top FROM users GROUP BY city"
     admin.call("Define", sql=view)
     admin.call("Define", sql="CREATE FEATURE VIEW wages EVERY '7d' AS SELECT city, max(salary) AS top FROM staff GROUP BY city")

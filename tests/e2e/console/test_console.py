@@ -15,7 +15,7 @@ import pytest
 from playwright.sync_api import expect
 
 from chromium import browser, sign_in, visitor  # noqa: F401
-from secured import SALARY, Cluster, create_people
+from secured import SALARY, Cluster, create_people, person
 from servers import wait_until
 
 SECTIONS = ["", "services", "training-sets", "lineage", "sql", "cluster", "access"]
@@ -159,6 +159,33 @@ def test_pages_with_data(browser, cluster, orders):
         page.goto("")
         page.keyboard.press("Tab")
         expect(page.get_by_role("link", name="Skip to the content")).to_be_focused()
+
+
+def test_records_are_browsed_and_skew_and_reverts_are_shown(browser, cluster):
+    create_people(cluster.online, "crew")
+    cluster.online.call("BatchWriteRecord", entries=[person("crew", id=id) for id in range(2, 61)])
+    cluster.online.granary("feature-service", "create", "shifts", "--with=crew:trips")
+    cluster.online.granary("feature-service", "log", "shifts", "100%")
+    since = f"{datetime.datetime.now(datetime.timezone.utc):%Y-%m-%dT%H:%M:%S.%fZ}"
+    cluster.online.call("PutRecord", **person("crew", trips=666))
+    cluster.online.granary("get-features", "--service=shifts", "id=1", "id=2")
+    cluster.history.granary("feature-group", "revert", "crew", "--written-between", since, "now", "--apply")
+    cluster.history.granary("feature-service", "skew", "shifts")
+    with visitor(browser, cluster, cluster.admin) as page:
+        page.get_by_label("Search groups, features and services").fill("shif")
+        with page.expect_navigation():
+            page.keyboard.press("Enter")
+        follow(page, "shifts")
+        assert re.search(r"1 of 2 answers.*trips\s+50\S*\s+correction", look(page, "skew"), re.DOTALL)
+        page.goto("groups/crew")
+        follow(page, "Browse the records")
+        look(page, "records")
+        first = page.locator("tbody th").all_text_contents()
+        follow(page, "Next")
+        assert sorted(map(int, first + page.locator("tbody th").all_text_contents())) == list(range(1, 61))
+        page.goto("groups/crew/record?id=1")
+        look(page, "reverted")
+        assert [("666" in row, "reverted" in row) for row in page.locator("tr.reverted").all_text_contents()] == [(True, True)]
 
 
 def test_pages_with_2000_features(browser, cluster):

@@ -77,7 +77,7 @@ impl S3 {
         let is_protected = match protection {
             Protection::Unprotected => false,
             Protection::Always => true,
-            _ if group.schedule.is_some() => true,
+            _ if !group.takes_external_files() => true,
             // Copies of SageMaker's history have such names too, and may be written where no object exists.
             Protection::IfExists => deleting || self.exists(path).await?,
             Protection::IfNamed(below) => self.exists(path).await? && self.is_named(group, &below).await?,

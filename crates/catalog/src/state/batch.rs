@@ -74,6 +74,8 @@ impl CatalogState {
 pub(super) fn changes_definitions(command: &Command) -> bool {
     match command {
         Command::UpdateFeatureGroup(update) => update.free_names.is_none(),
+        // A new log takes the next id of a group.
+        Command::SetServingLog(set) => set.group.is_some(),
         Command::CreateFeatureGroup(_)
         | Command::DeleteFeatureGroup(_)
         | Command::UpdateFeature(_)

@@ -193,7 +193,7 @@ fn have_same_table(one: &OfflineConfig, other: &OfflineConfig) -> bool {
 }
 
 /// Validates a command and returns the group that it describes.
-fn new_group(id: u32, command: &CreateGroup) -> Result<FeatureGroup, Error> {
+pub(super) fn new_group(id: u32, command: &CreateGroup) -> Result<FeatureGroup, Error> {
     let mut request = command.request.clone().ok_or_else(|| Error::invalid("a feature group needs a description"))?;
     if !request.key_features.is_empty() {
         let (features, name) = (&mut request.features, &mut request.record_identifier_feature);
@@ -223,6 +223,7 @@ fn new_group(id: u32, command: &CreateGroup) -> Result<FeatureGroup, Error> {
         view: None,
         schedule: None,
         view_version: None,
+        serving_log: None,
         declared_retention_seconds: None,
         online: request.online,
         offline,

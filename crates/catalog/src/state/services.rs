@@ -3,8 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use granary_proto::convert::expression_from_wire;
-use granary_proto::internal::{CreateService, DefineService, DeleteService, ServiceInfo, SetBaseline, UpdateService};
+use granary_proto::convert::{expression_from_wire, serving_log_from_wire};
+use granary_proto::internal::{
+    CreateService, DefineService, DeleteService, ServiceInfo, SetBaseline, SetServingLog, UpdateService,
+};
 use granary_proto::{signature, v1};
 use granary_types::computed::REQUEST;
 use granary_types::feature_group::check_name;
@@ -12,6 +14,7 @@ use granary_types::names::check_no_other_case;
 use granary_types::{Error, ErrorKind, Feature, FeatureGroup, FeatureGroupStatus, FeatureOrdinal};
 use prost::Message;
 
+use super::feature_groups::new_group;
 use super::tags::change_tags;
 use crate::services::{numbers, unknown_service};
 use crate::{CatalogState, Error as CatalogError, FeatureService, ServiceSelection, ServiceVersion};
@@ -36,8 +39,7 @@ impl CatalogState {
         let request =
             command.request.as_ref().ok_or_else(|| Error::invalid("a feature service needs a description"))?;
         let selections = self.resolve_selections(&request.selections)?;
-        let first =
-            ServiceVersion { version: 1, created_at_ms: command.now_ms, selections, statement: None, baseline: None };
+        let first = ServiceVersion::new(1, command.now_ms, selections, None);
         self.add_service(&request.name, &request.description, first)
     }
 
@@ -48,13 +50,7 @@ impl CatalogState {
         self.check_variables(&statement, &selections)?;
         let Some(mut service) = self.services.get(name).map(|service| FeatureService::clone(service)) else {
             let version = self.definitions.pruned_services.get(name).map_or(1, |last| last.saturating_add(1));
-            let first = ServiceVersion {
-                version,
-                created_at_ms: now_ms,
-                selections,
-                statement: Some(Arc::new(statement)),
-                baseline: None,
-            };
+            let first = ServiceVersion::new(version, now_ms, selections, Some(Arc::new(statement)));
             return self.add_service(name, "", first).map(drop);
         };
         add_version(&mut service, selections, Some(Arc::new(statement)), now_ms)?;
@@ -127,12 +123,50 @@ impl CatalogState {
 
     /// Sets or removes the baseline of a version, and describes that version.
     pub(super) fn set_baseline(&mut self, command: &SetBaseline) -> Result<v1::FeatureService, Error> {
-        let mut service = FeatureService::clone(self.live_service(&command.feature_service)?);
-        let is_meant =
-            |it: &ServiceVersion| (it.version, it.created_at_ms) == (command.version, command.version_created_at_ms);
-        let deleted = || Error::new(ErrorKind::NotFound, "the version of the feature service was deleted");
-        let index = service.versions.iter().position(is_meant).ok_or_else(deleted)?;
+        let (mut service, index) =
+            self.find_version(&command.feature_service, command.version, command.version_created_at_ms)?;
         service.versions[index].baseline = command.baseline.clone().map(Arc::new);
+        self.change_version(service, index)
+    }
+
+    /// Starts, changes or stops the logging of a version, and describes that version. Makes all changes or none.
+    pub(super) fn set_serving_log(&mut self, command: &SetServingLog) -> Result<v1::FeatureService, Error> {
+        let log = command.log.as_ref().ok_or_else(|| Error::invalid("a serving log needs a feature service"))?;
+        let (mut service, index) = self.find_version(&log.feature_service, log.version, log.version_created_at_ms)?;
+        let (mut changed, mut logging) = (self.clone(), None);
+        if command.share > 0.0 {
+            let existing = self.live_groups().find(|it| service.is_logged_in(&service.versions[index], it)).cloned();
+            let group = existing.map_or_else(|| changed.create_log(command, log), Ok)?;
+            let (feature_group, share) = (group.name.clone(), command.share);
+            logging = Some(Arc::new(v1::Logging { feature_group, feature_group_id: group.id.0, share }));
+        }
+        service.versions[index].logging = logging;
+        let described = changed.change_version(service, index)?;
+        *self = changed;
+        Ok(described)
+    }
+
+    fn create_log(&mut self, command: &SetServingLog, log: &v1::ServingLog) -> Result<Arc<FeatureGroup>, Error> {
+        let deleted = || Error::new(ErrorKind::Conflict, "the serving log was deleted meanwhile, try again");
+        let create = command.group.as_ref().ok_or_else(deleted)?;
+        let group = FeatureGroup {
+            serving_log: Some(Arc::new(serving_log_from_wire(log)?)),
+            declared_retention_seconds: Some(command.retention_seconds),
+            ..new_group(self.next_feature_group, create)?
+        };
+        self.add_group(Arc::new(group), create)
+    }
+
+    /// A copy of a service, and the index of one of its versions.
+    fn find_version(&self, name: &str, number: u32, created_at_ms: u64) -> Result<(FeatureService, usize), Error> {
+        let service = FeatureService::clone(self.live_service(name)?);
+        let index = service.versions.iter().position(|it| (it.version, it.created_at_ms) == (number, created_at_ms));
+        let deleted = || Error::new(ErrorKind::NotFound, "the version of the feature service was deleted");
+        Ok((service, index.ok_or_else(deleted)?))
+    }
+
+    /// As [`Self::change_service`], but describes the version with this index.
+    fn change_version(&mut self, service: FeatureService, index: usize) -> Result<v1::FeatureService, Error> {
         let described = service.describe(&service.versions[index], |id| self.groups.get(&id));
         self.change_service(service).map(|_| described)
     }
@@ -165,6 +199,7 @@ impl CatalogState {
     /// Rejects the deletion of a group, or the drop of one `feature` of it, that views or feature services read.
     pub(super) fn check_not_in_use(&self, group: &FeatureGroup, feature: Option<&Feature>) -> Result<(), Error> {
         self.check_no_view_reads(group, feature)?;
+        self.check_not_logging(group)?;
         let selects = |selection: &ServiceSelection| {
             selection.group == group.id && feature.is_none_or(|feature| selection.features.contains(&feature.ordinal))
         };
@@ -186,6 +221,16 @@ impl CatalogState {
         let part = feature.map(|feature| format!("feature {:?} of ", feature.name)).unwrap_or_default();
         let message =
             format!("{part}feature group {name:?} is used by feature services, delete them first: {named}{more}");
+        Err(Error::new(ErrorKind::InUse, message))
+    }
+
+    fn check_not_logging(&self, group: &FeatureGroup) -> Result<(), Error> {
+        let Some(log) = &group.serving_log else { return Ok(()) };
+        let versions = self.services.get(&log.service).into_iter().flat_map(|service| &service.versions);
+        if versions.filter_map(|version| version.logging.as_ref()).all(|it| it.feature_group_id != group.id.0) {
+            return Ok(());
+        }
+        let message = format!("{} logs its answers to {:?}: stop the logging first", log.reference(), group.name);
         Err(Error::new(ErrorKind::InUse, message))
     }
 
@@ -322,7 +367,7 @@ fn add_version(
     let version = newest.version.checked_add(1);
     let version = version.ok_or_else(|| Error::new(ErrorKind::LimitExceeded, "service versions are used up"))?;
     let created_at_ms = now_ms.max(newest.created_at_ms);
-    service.versions.push(ServiceVersion { version, created_at_ms, selections, statement, baseline: None });
+    service.versions.push(ServiceVersion::new(version, created_at_ms, selections, statement));
     Ok(())
 }
 

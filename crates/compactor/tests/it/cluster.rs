@@ -526,6 +526,7 @@ pub(crate) fn group(id: u32, name: &str, version: u32) -> FeatureGroup {
         view: None,
         schedule: None,
         view_version: None,
+        serving_log: None,
         declared_retention_seconds: None,
         event_time: FeatureOrdinal(1),
         online: None,

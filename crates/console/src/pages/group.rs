@@ -137,7 +137,9 @@ pub(super) fn expectations(group: &FeatureGroup, profile: &FeatureGroupProfile, 
     html! {
         section {
             h2 { "Expectations" }
-            @if results.is_empty() && group.schedule.is_some() {
+            @if group.serving_log.is_some() {
+                p.muted { "A serving log has none." }
+            } @else if results.is_empty() && group.schedule.is_some() {
                 p.muted { "There are none. The clause " code { "EXPECT" } " of the definition sets them." }
             } @else if results.is_empty() {
                 p.muted { "There are none. This sets them for the group:" }

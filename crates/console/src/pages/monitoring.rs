@@ -1,16 +1,17 @@
-//! The sections about drift and freshness, which several pages share.
+//! The sections about drift, skew and freshness, which several pages share.
 
 use std::collections::BTreeMap;
 
 use futures::future::join_all;
-use granary_catalog::ServiceVersion;
+use granary_catalog::{FeatureService, ServiceVersion};
 use granary_proto::v1::{Drift, FeatureGroupProfile, FeatureProfile};
 use maud::{Markup, html};
 
 use crate::Visit;
-use crate::format::{age, counted};
+use crate::format::{age, counted, percent};
 use crate::layout::{badge, feature_link, group_link, muted, service_url, table, training_set_link};
 use crate::profile_text::{AGE_COLUMNS, age_rows};
+use crate::skew_text::{SKEW_COLUMNS, skew_rows, skew_summary};
 
 const FINDINGS_MAX: usize = 20;
 
@@ -56,9 +57,40 @@ pub(super) fn drift_of_group(profile: &FeatureGroupProfile) -> Markup {
 
 /// Empty without records and reads.
 pub(super) fn ages(rows: Vec<Vec<String>>) -> Markup {
-    let cells =
-        html! { @for row in &rows { tr { th scope="row" { (row[0]) } @for cell in &row[1..] { td { (cell) } } } } };
-    html! { @if !rows.is_empty() { section { h2 { "Freshness" } (table("Freshness", &AGE_COLUMNS, cells)) } } }
+    html! { @if !rows.is_empty() { section { h2 { "Freshness" } (table("Freshness", &AGE_COLUMNS, text_rows(&rows))) } } }
+}
+
+fn text_rows(rows: &[Vec<String>]) -> Markup {
+    html! { @for row in rows { tr { th scope="row" { (row[0]) } @for cell in &row[1..] { td { (cell) } } } } }
+}
+
+/// The serving log of a version, and its skew as it was last measured.
+pub(super) async fn skew(visit: &Visit, service: &FeatureService, version: &ServiceVersion) -> Markup {
+    let catalog = visit.console.query.catalog();
+    let Some(log) = catalog.serving_log(service, version) else {
+        let command = format!("granary feature-service log {}@{} 1%", service.name, version.version);
+        return html! { section { h2 { "Skew" } p { "No answer of this version is logged. To compare what it serves with training: " code { (command) } } } };
+    };
+    let report = visit.query().stored_skew(log).await;
+    let rows = report.iter().flatten().flat_map(skew_rows).take(FINDINGS_MAX).collect::<Vec<_>>();
+    html! {
+        section.bad[!rows.is_empty()] {
+            h2 { "Skew" }
+            @match &report {
+                Ok(Some(report)) => p { (skew_summary(report)) " " (muted(html! { "Measured " (age(report.computed_at_us, visit.now_us())) "." })) },
+                Ok(None) => p { "It has not been measured yet. To measure it now: " code { "granary feature-service skew " (service.name) "@" (version.version) } },
+                Err(error) => p { "It cannot be shown: " (error) "." },
+            }
+            @if !rows.is_empty() { (table("Skew", &SKEW_COLUMNS, text_rows(&rows))) }
+            p.muted {
+                @match &version.logging {
+                    Some(logging) => { (percent(logging.share)) " of the reads are logged to " },
+                    None => "The logging is stopped. Earlier answers are in ",
+                }
+                (group_link(&log.name)) "."
+            }
+        }
+    }
 }
 
 /// The baseline of a version of a service, what has drifted from it, and the ages of what the version has served.

@@ -93,10 +93,12 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Result<Page, Error> {
     )
     .await;
     let monitoring = Box::pin(monitoring::of_service(visit, name, version)).await;
+    let skew = Box::pin(monitoring::skew(visit, service, version)).await;
     let lineage = lineage::section(visit, &format!("{name}@{}", version.version), LineageNode::SERVICE).await;
     let body = html! {
         (heading(service, version.version))
         (monitoring)
+        (skew)
         form {
             @for key in keys { label { (key) input name={ "key." (key) } value=(visit.parameter(&format!("key.{key}"))); } }
             label { "Version" select name="version" { @for other in &service.versions { option selected[other == version] { (other.version) } } } }

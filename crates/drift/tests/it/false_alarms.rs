@@ -1,4 +1,4 @@
-//! Counts the alarms on real columns in which nothing is wrong. The figures in `docs/guides/data-quality.md` are from
+//! Counts the alarms on real columns in which nothing is wrong. The figures in `docs/guides/drift.md` are from
 //!
 //! ```sh
 //! GRANARY_ROUNDS=100 cargo test -p granary-drift false_alarms -- --nocapture

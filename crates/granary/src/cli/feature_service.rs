@@ -3,20 +3,24 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use clap::Subcommand;
 use clap::builder::NonEmptyStringValueParser;
+use clap::{Args, Subcommand};
 use granary_proto::convert::value_from_wire;
 use granary_proto::signature::given_name;
 use granary_proto::v1::value::Kind;
 use granary_proto::v1::{
     CreateFeatureServiceRequest, DeleteFeatureServiceRequest, DescribeFeatureServiceRequest, FeatureOutput,
-    FeatureSelection, FeatureService, ListFeatureServicesRequest, SetBaselineRequest, UpdateFeatureServiceRequest,
+    FeatureSelection, FeatureService, ListFeatureServicesRequest, MeasureSkewRequest, SetBaselineRequest,
+    SetServingLogRequest, UpdateFeatureServiceRequest,
 };
+use granary_runtime::Runtime;
 use serde_json::json;
 
+use super::quality::TimeArg;
 use super::selection::{SELECTION, SelectionArg, SelectionOptions, ServiceArg};
 use super::{Context, time_text};
 use crate::config::units::show_duration;
+use crate::errors::CheckFailed;
 use crate::output;
 
 #[derive(Debug, Subcommand)]
@@ -76,6 +80,28 @@ Examples:
         #[arg(long, conflicts_with_all = ["training_set", "ignore"])]
         clear: bool,
     },
+    /// Log a share of a version's answers to a table of the offline store
+    #[command(after_help = "\
+Examples:
+  granary feature-service log fraud@1 1%
+  granary feature-service log fraud@2 100% --id-input payment_id
+  granary feature-service log fraud@1 0%")]
+    Log {
+        /// Name of the feature service
+        #[arg(value_name = "NAME[@VERSION]")]
+        service: ServiceArg,
+        /// Share of the reads, such as 1%. 0% stops the logging, and keeps the table
+        #[arg(value_parser = parse_percent)]
+        share: f64,
+        /// Name of a new log [default: NAME_vVERSION_log]
+        #[arg(long, value_name = "GROUP")]
+        to: Option<String>,
+        /// A request input that identifies a prediction, by which labels are joined with a new log
+        #[arg(long, value_name = "INPUT")]
+        id_input: Option<String>,
+    },
+    /// Compare the logged answers of a version with a training set for the same keys and moments
+    Skew(SkewArgs),
     /// Describe a version of a feature service, by default the current version
     Describe {
         /// Name of the feature service
@@ -96,7 +122,33 @@ Examples:
     },
 }
 
-pub(super) async fn run(context: &Context, command: FeatureServiceCommand) -> anyhow::Result<()> {
+#[derive(Debug, Args)]
+#[command(after_help = "\
+Example:
+  granary feature-service skew fraud@1 --since 6h --fail-above 1%")]
+pub(crate) struct SkewArgs {
+    /// Name of the feature service
+    #[arg(value_name = "NAME[@VERSION]")]
+    service: ServiceArg,
+    /// Compare the reads since a time such as 2026-01-31T08:30:00Z, or 15m for so long ago [default: 24 hours before --until]
+    #[arg(long, value_name = "TIME", value_parser = TimeArg::parse)]
+    since: Option<TimeArg>,
+    /// Compare the reads before this time [default: now]
+    #[arg(long, value_name = "TIME", value_parser = TimeArg::parse)]
+    until: Option<TimeArg>,
+    /// Exit with the code 9 if more than this share of the answers differ, or if no answer is logged
+    #[arg(long, value_name = "SHARE", value_parser = parse_percent)]
+    fail_above: Option<f64>,
+}
+
+/// Returns a share from 0 to 1.
+fn parse_percent(text: &str) -> Result<f64, String> {
+    let percent = text.strip_suffix('%').and_then(|number| number.parse::<f64>().ok());
+    let share = percent.filter(|percent| (0.0..=100.0).contains(percent)).map(|percent| percent / 100.0);
+    share.ok_or_else(|| "expected a share from 0% to 100%".to_owned())
+}
+
+pub(super) async fn run(context: &Context, command: FeatureServiceCommand, runtime: &Runtime) -> anyhow::Result<()> {
     let mut store = context.client.store.clone();
     let response = match command {
         FeatureServiceCommand::Create { name, with, options, description } => {
@@ -115,11 +167,32 @@ pub(super) async fn run(context: &Context, command: FeatureServiceCommand) -> an
             let request = SetBaselineRequest { feature_service: name, version, training_set, ignored_features: ignore };
             context.client.query.clone().set_baseline(request).await
         }
+        FeatureServiceCommand::Log { service: ServiceArg { name, version }, share, to, id_input } => {
+            let [feature_group, id_input] = [to, id_input].map(Option::unwrap_or_default);
+            let request = SetServingLogRequest { feature_service: name, version, share, feature_group, id_input };
+            store.set_serving_log(request).await
+        }
+        FeatureServiceCommand::Skew(args) => return skew(context, args, runtime).await,
         FeatureServiceCommand::List { contains } => return list(context, contains.unwrap_or_default()).await,
         FeatureServiceCommand::Delete { service } => return delete(context, service).await,
     };
     let service = response.map_err(|status| context.client.error(&status))?.into_inner();
     context.output.write_result(|| to_text(&service), || to_json(&service))
+}
+
+async fn skew(context: &Context, args: SkewArgs, runtime: &Runtime) -> anyhow::Result<()> {
+    let [since_us, until_us] = [args.since, args.until].map(|time| time.map(|time| time.micros(runtime)));
+    let ServiceArg { name: feature_service, version } = args.service;
+    let request = MeasureSkewRequest { feature_service, version, since_us, until_us };
+    let response = context.client.query.clone().measure_skew(request).await;
+    let report = response.map_err(|status| context.client.error(&status))?.into_inner();
+    let (summary, rows) = (granary_console::skew_summary(&report), granary_console::skew_rows(&report));
+    let table = if rows.is_empty() { String::new() } else { output::table(&granary_console::SKEW_COLUMNS, &rows) };
+    context.output.write_result(|| format!("{}: {summary}\n\n{table}", report.feature_service), || json!(report))?;
+    let total = report.total.unwrap_or_default();
+    let is_too_much =
+        |most| total.compared_rows == 0 || total.differing_rows as f64 / total.compared_rows as f64 > most;
+    if args.fail_above.is_some_and(is_too_much) { Err(CheckFailed(vec![summary]).into()) } else { Ok(()) }
 }
 
 async fn list(context: &Context, name_contains: String) -> anyhow::Result<()> {
@@ -183,6 +256,10 @@ fn to_text(service: &FeatureService) -> String {
     if let Some(baseline) = &service.baseline {
         about.push_str(&format!("baseline     {} (set {})\n", baseline.training_set, time_text(baseline.set_at_ms)));
         about.extend(baseline.ignored_features.iter().map(|feature| format!("may drift    {feature}\n")));
+    }
+    if let Some(logging) = &service.logging {
+        let percent = (100.0 * logging.share) as f32;
+        about.push_str(&format!("logging      {percent}% of the reads, to {}\n", logging.feature_group));
     }
     for (key, value) in service.tags.iter().collect::<BTreeMap<_, _>>() {
         about.push_str(&format!("tag          {key}={value}\n"));
@@ -262,6 +339,7 @@ pub(super) fn to_json(service: &FeatureService) -> serde_json::Value {
         "versions": service.versions,
         "description": service.description,
         "baseline": service.baseline,
+        "logging": service.logging,
         "tags": service.tags,
         "features": ordered_features(service),
         "sql": service.statement.as_ref().map(|statement| &statement.sql),

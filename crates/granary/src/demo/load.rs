@@ -311,6 +311,10 @@ mod tests {
             Err(Status::unimplemented(""))
         }
 
+        async fn set_serving_log(&self, _: Request<SetServingLogRequest>) -> Result<Response<FeatureService>, Status> {
+            Err(Status::unimplemented(""))
+        }
+
         async fn delete_feature_service(
             &self,
             _: Request<DeleteFeatureServiceRequest>,

@@ -86,6 +86,16 @@ impl BulkAdmission {
         self.state.lock().has_too_many_write_ids = too_many;
     }
 
+    /// Whether the change log, with its held events, is longer than it gets while the compactor keeps up.
+    pub(crate) fn has_long_change_log(&self) -> bool {
+        let usage = Usage {
+            change_log_bytes: self.store.change_log_bytes(),
+            limits: self.store.settings(),
+            ..Usage::default()
+        };
+        usage.change_log_exceeds(SHORT_CHANGE_LOG_PERCENT, 0)
+    }
+
     /// Waits for a bounded time until the request may be proposed. The error names the resource that is short.
     pub(super) async fn admit(
         &self,

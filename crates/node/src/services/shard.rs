@@ -119,6 +119,9 @@ impl ShardService {
             check_from_router(write).map_err(|error| status_of(&error))?;
         }
         let replica = self.replica(request.shard)?;
+        if request.is_best_effort {
+            replica.check_room_for_best_effort().map_err(|error| status_of(&error))?;
+        }
         let began = self.runtime.instant();
         let written = if request.writes.iter().any(is_update) {
             // A merge reads rows, so it gets a task.

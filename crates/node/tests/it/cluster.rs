@@ -336,7 +336,7 @@ pub(crate) struct Client {
 impl Client {
     /// `None` when the outcome is unknown or another replica leads.
     pub(crate) async fn write(&self, writes: Vec<Write>) -> Option<ShardWritten> {
-        let request = ShardWriteRequest { shard: SHARD.0, is_bulk: false, writes };
+        let request = ShardWriteRequest { shard: SHARD.0, writes, ..Default::default() };
         match ShardClient::new(self.channel.clone()).write(request).await.ok()?.into_inner().result? {
             shard_write_response::Result::Written(written) => Some(written),
             shard_write_response::Result::NotLeader(_) => None,

@@ -14,7 +14,7 @@ async fn a_leader_without_memory_refuses_writes_until_it_has_some_again() {
     assert_eq!(clients.write(&[put(1, "a", 1)]).await[0].0, Status::Applied);
     let leader = cluster.leader().await;
     cluster.memory(leader).record(950);
-    let request = ShardWriteRequest { shard: SHARD.0, is_bulk: false, writes: vec![put(2, "a", 2)] };
+    let request = ShardWriteRequest { shard: SHARD.0, writes: vec![put(2, "a", 2)], ..Default::default() };
     let refused = ShardClient::new(cluster.client(leader).channel).write(request).await.expect_err("no memory");
     assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
     let row = cluster.linearizable("a").await;
@@ -48,7 +48,7 @@ async fn the_change_log_grows_only_as_far_as_every_replica_has_memory() {
     .await;
     let outcomes = clients.write(&[put(2, "a", 2), Write { offline: false, ..put(3, "b", 3) }]).await;
     assert_eq!(outcomes.iter().map(|outcome| outcome.0).collect::<Vec<_>>(), [Status::ChangeLogFull, Status::Applied]);
-    let request = ShardWriteRequest { shard: SHARD.0, is_bulk: false, writes: vec![put(2, "a", 2)] };
+    let request = ShardWriteRequest { shard: SHARD.0, writes: vec![put(2, "a", 2)], ..Default::default() };
     let response = ShardClient::new(cluster.client(leader).channel).write(request).await.expect("it has outcomes");
     let Some(shard_write_response::Result::Written(written)) = response.into_inner().result else { panic!("it leads") };
     assert_eq!(
@@ -82,7 +82,7 @@ async fn bulk_writes_wait_for_the_memory_of_a_follower_while_it_responds() {
     let (follower, mut client) = ((leader + 1) % 3, ShardClient::new(cluster.client(leader).channel));
     let mut write = async |is_bulk| {
         let writes = vec![Write { offline: false, ..put(1, "a", 1) }];
-        client.write(ShardWriteRequest { shard: SHARD.0, writes, is_bulk }).await
+        client.write(ShardWriteRequest { shard: SHARD.0, writes, is_bulk, is_best_effort: false }).await
     };
     cluster.memory(follower).record(950);
     let is_memory = |refused: tonic::Status| refused.message().contains("reason=memory");

@@ -34,6 +34,7 @@ pub(crate) fn group_of(version: u32, features: &[(&str, FeatureType, bool)]) -> 
         view: None,
         schedule: None,
         view_version: None,
+        serving_log: None,
         declared_retention_seconds: None,
         event_time: FeatureOrdinal(1),
         online: None,

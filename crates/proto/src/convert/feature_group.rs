@@ -11,6 +11,7 @@ use granary_types::{
 
 use super::computed::{view_from_wire, view_to_wire};
 use super::schedule::{schedule_from_wire, schedule_to_wire, view_version_of, view_version_to_wire};
+use super::serving_log::{serving_log_from_wire, serving_log_to_wire};
 use crate::v1 as wire;
 
 /// A time to live as a message.
@@ -67,6 +68,7 @@ pub fn feature_group_to_wire(group: &FeatureGroup) -> wire::FeatureGroup {
         view: group.view.as_deref().map(view_to_wire),
         schedule: group.schedule.as_deref().map(schedule_to_wire),
         view_version: group.view_version.map(view_version_to_wire),
+        serving_log: group.serving_log.as_deref().map(serving_log_to_wire).map(Box::new),
         declared_retention_seconds: group.declared_retention_seconds,
         online: group.online.as_ref().map(online_to_wire),
         offline: group.offline.as_ref().map(offline_to_wire),
@@ -128,6 +130,7 @@ pub fn feature_group_from_wire(group: &wire::FeatureGroup) -> Result<FeatureGrou
         view: group.view.as_ref().map(view_from_wire).transpose()?.map(Arc::new),
         schedule: group.schedule.as_ref().map(schedule_from_wire).transpose()?.map(Arc::new),
         view_version: view_version_of(group),
+        serving_log: group.serving_log.as_deref().map(serving_log_from_wire).transpose()?.map(Arc::new),
         declared_retention_seconds: group.declared_retention_seconds,
         online: group.online.as_ref().map(online_from_wire).transpose()?,
         offline: group.offline.as_ref().map(offline_from_wire),

@@ -8,19 +8,13 @@ use crate::v1 as wire;
 
 /// The message for a scheduled view.
 pub fn schedule_to_wire(view: &ScheduledView) -> wire::ScheduledView {
-    let input = |input: &ViewInput| wire::ViewInput {
-        feature_group_id: input.group.0,
-        feature_group: input.name.clone(),
-        features: input.features.iter().map(|ordinal| ordinal.0.into()).collect(),
-        is_direct: input.is_direct,
-    };
     wire::ScheduledView {
         sql: view.sql.clone(),
         query: view.query.clone(),
         period_seconds: view.period_seconds,
         delay_seconds: view.delay_seconds,
         since_s: view.since,
-        inputs: view.inputs.iter().map(input).collect(),
+        inputs: view.inputs.iter().map(input_to_wire).collect(),
         created_by: view.created_by.clone(),
     }
 }
@@ -29,24 +23,42 @@ pub(super) fn schedule_from_wire(view: &wire::ScheduledView) -> Result<Scheduled
     if view.period_seconds == 0 {
         return Err(Error::invalid("a scheduled view needs a period"));
     }
-    let input = |input: &wire::ViewInput| {
-        let features = input.features.iter().map(|it| u16::try_from(*it).map(FeatureOrdinal)).collect::<Result<_, _>>();
-        Ok(ViewInput {
-            group: FeatureGroupId(input.feature_group_id),
-            name: input.feature_group.clone(),
-            features: features.map_err(|_| Error::invalid("the ordinal of a feature must fit in 16 bits"))?,
-            is_direct: input.is_direct,
-        })
-    };
     Ok(ScheduledView {
         sql: view.sql.clone(),
         query: view.query.clone(),
         period_seconds: view.period_seconds,
         delay_seconds: view.delay_seconds,
         since: view.since_s,
-        inputs: view.inputs.iter().map(input).collect::<Result<_, Error>>()?,
+        inputs: view.inputs.iter().map(input_from_wire).collect::<Result<_, Error>>()?,
         created_by: view.created_by.clone(),
     })
+}
+
+pub(super) fn input_to_wire(input: &ViewInput) -> wire::ViewInput {
+    wire::ViewInput {
+        feature_group_id: input.group.0,
+        feature_group: input.name.clone(),
+        features: ordinals_to_wire(&input.features),
+        is_direct: input.is_direct,
+    }
+}
+
+pub(super) fn input_from_wire(input: &wire::ViewInput) -> Result<ViewInput, Error> {
+    Ok(ViewInput {
+        group: FeatureGroupId(input.feature_group_id),
+        name: input.feature_group.clone(),
+        features: ordinals_from_wire(&input.features)?,
+        is_direct: input.is_direct,
+    })
+}
+
+pub(super) fn ordinals_to_wire(ordinals: &[FeatureOrdinal]) -> Vec<u32> {
+    ordinals.iter().map(|ordinal| ordinal.0.into()).collect()
+}
+
+pub(super) fn ordinals_from_wire(numbers: &[u32]) -> Result<Vec<FeatureOrdinal>, Error> {
+    let ordinals: Result<_, _> = numbers.iter().map(|it| u16::try_from(*it).map(FeatureOrdinal)).collect();
+    ordinals.map_err(|_| Error::invalid("the ordinal of a feature must fit in 16 bits"))
 }
 
 /// The message for the version of a view.

@@ -116,7 +116,7 @@ fn feature_of(body: Phrase<'_>, column: &FieldRef) -> Result<v1::Feature, Error>
 /// The direct inputs with the features in `read`, and then the inputs of the views among them.
 fn all_inputs(groups: &[Arc<FeatureGroup>], read: Vec<Vec<FeatureOrdinal>>) -> Vec<ViewInput> {
     let mut indirect = BTreeMap::<_, BTreeSet<_>>::new();
-    for input in groups.iter().filter_map(|group| group.schedule.as_ref()).flat_map(|view| &view.inputs) {
+    for input in groups.iter().flat_map(|group| group.inputs()) {
         indirect.entry((input.group, &input.name)).or_default().extend(input.features.iter().copied());
     }
     let direct = groups.iter().zip(read).map(|(it, features)| ViewInput {

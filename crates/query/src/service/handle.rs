@@ -15,7 +15,7 @@ use granary_offline_store::{Mentions, RunLog};
 use granary_runtime::Runtime;
 use granary_shard_client::ReplicaClient;
 use granary_statistics::ProfileOptions;
-use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId, StreamId};
+use granary_types::{ApiError, FeatureGroup, FeatureGroupId, StreamId};
 use granary_views::{Source, SourceTable};
 
 use super::Inner;
@@ -65,11 +65,7 @@ impl QueryHandle {
 
     /// Waits until the table of a group has every event that was acknowledged.
     pub async fn wait_until_flushed(&self, group: FeatureGroupId) -> Result<(), ApiError> {
-        let waited = self.0.offline_waiter.wait_for(group).await?;
-        let message = || {
-            format!("the offline store is behind, see `granary status`: events_of_all_groups={}", waited.pending_events)
-        };
-        if waited.caught_up { Ok(()) } else { Err(ApiError::new(ErrorKind::Unavailable, message())) }
+        self.0.wait_until_flushed(group).await
     }
 
     /// The last trimmed event of a group in each stream that has one. The group's table must have reached them.
@@ -181,6 +177,11 @@ impl QueryHandle {
     /// Brings the stored statistics of a group up to date with its table.
     pub fn update_statistics<'a>(&'a self, group: &'a Arc<FeatureGroup>) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move { self.0.profile_of(group, ProfileOptions::default()).await.map(drop) })
+    }
+
+    /// Measures the skew of all services that are logged, at regular intervals, and exports it as metrics. Never ends.
+    pub fn monitor_skew(&self) -> BoxFuture<'static, ()> {
+        Arc::clone(&self.0).monitor_skew()
     }
 
     /// Deletes the labels of the saved training sets that read a group and cannot be rebuilt.

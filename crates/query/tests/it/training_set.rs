@@ -207,8 +207,7 @@ async fn feature_service_must_select_features_and_key_columns() {
         keys: keys.to_owned(),
         ..ServiceSelection::default()
     };
-    let version =
-        |version, selections| ServiceVersion { statement: None, baseline: None, version, created_at_ms: 0, selections };
+    let version = |version, selections| ServiceVersion { version, selections, ..Default::default() };
     let versions = vec![version(1, vec![selection("id")]), version(2, vec![selection("buyer"), selection("seller")])];
     let rank = ServiceInfo { name: "rank".to_owned(), versions, ..ServiceInfo::default() };
     let catalog = Catalog { feature_services: vec![rank], ..Catalog::default() };

@@ -158,7 +158,7 @@ impl Router {
     }
 }
 
-fn service_of(reply: Reply) -> Result<v1::FeatureService, Error> {
+pub(super) fn service_of(reply: Reply) -> Result<v1::FeatureService, Error> {
     match reply {
         Reply::FeatureService(service) => Ok(service),
         _ => Err(unexpected_reply()),

@@ -161,7 +161,9 @@ async fn send_writes(context: Arc<Context>, shard: ShardId, class: WriteClass, m
         responders.push(pending.responder);
     }
     context.metrics.batch_writes.observe(writes.len() as f64);
-    let request = ShardWriteRequest { shard: shard.0, writes, is_bulk: class == WriteClass::Bulk };
+    let is_best_effort = class == WriteClass::ServingLog;
+    let is_bulk = class == WriteClass::Bulk || is_best_effort;
+    let request = ShardWriteRequest { shard: shard.0, writes, is_bulk, is_best_effort };
     match write_to_shard(&context, request, deadline).await {
         Ok(ShardResponse { response: written, may_have_run_before }) => {
             let (index, mut outcomes) = (written.raft_index, written.outcomes.into_iter());

@@ -29,6 +29,16 @@ impl Consistency {
         session.is_current(&router.context.view()).map(drop)
     }
 
+    /// The name of the level in a serving log.
+    pub(crate) fn name(&self) -> &'static str {
+        match self {
+            Self::Linearizable => granary_types::serving_log::LINEARIZABLE,
+            Self::Session(_) => "session",
+            Self::BoundedStaleness(_) => "bounded_staleness",
+            Self::Eventual => "eventual",
+        }
+    }
+
     /// Which replicas may answer.
     pub(crate) fn policy(&self) -> ReplicaPolicy {
         if *self == Self::Linearizable { ReplicaPolicy::Leader } else { ReplicaPolicy::Any }

@@ -1,6 +1,7 @@
 //! Reads features of many entities as columns, such as the input of a model.
 
 mod expressions;
+mod logged_answer;
 mod view_columns;
 
 use std::sync::Arc;
@@ -58,6 +59,8 @@ struct ReadOptions {
     /// The size of the request inputs, when each entity has its copy.
     input_bytes: usize,
     service: Option<ServedVersion>,
+    /// Builds the columns in addition to a tensor, because the answer is logged.
+    keeps_columns: bool,
 }
 
 /// Selects features of one group.
@@ -172,7 +175,7 @@ impl Router {
         let lists = selections.iter().map(|selection| selection.keys);
         let selected: Vec<_> = selected.iter().zip(lists).collect();
         let at = at.map(CutOff::at).transpose()?;
-        let options = ReadOptions { consistency, timeout, tensor, at, input_bytes: 0, service };
+        let options = ReadOptions { consistency, timeout, tensor, at, service, ..ReadOptions::default() };
         self.read_and_compute(&keys, &selected, options, computed).await
     }
 
@@ -212,7 +215,7 @@ impl Router {
         &self,
         keys: &[Vec<String>],
         selected: &[(&ResolvedSelection, usize)],
-        ReadOptions { consistency, timeout, tensor, at, input_bytes, service }: ReadOptions,
+        ReadOptions { consistency, timeout, tensor, at, input_bytes, service, keeps_columns }: ReadOptions,
     ) -> Result<(Features, CutOff), Error> {
         service.iter().try_for_each(|service| check_groups(service, selected))?;
         for (ResolvedSelection { projection, ordinals, .. }, _) in selected {
@@ -241,11 +244,13 @@ impl Router {
             {
                 let mut read = view_columns::compute(selection, reader, count, results.map(|it| (it.2, it.3)));
                 if let Some(tensor) = &mut tensor {
-                    read.columns.drain(..).try_for_each(|column| tensor.push_column(index, &column))?;
+                    read.columns.iter().try_for_each(|column| tensor.push_column(index, column))?;
+                    read.columns.retain(|_| keeps_columns);
                 }
                 selections.push(read);
             } else {
-                let mut builder = FeatureColumnsBuilder::new(index, selection, tensor.is_none(), count);
+                let mut builder =
+                    FeatureColumnsBuilder::new(index, selection, tensor.is_none() || keeps_columns, count);
                 results.for_each(|(_, entity, _, result)| builder.add(entity, result, now_nanos, tensor.as_mut()));
                 selections.push(builder.into_columns());
             }
@@ -442,6 +447,7 @@ struct FeatureColumnsBuilder<'a> {
     selection: &'a ResolvedSelection,
     statuses: Vec<EntityStatus>,
     event_times: Vec<Option<EventTime>>,
+    has_columns: bool,
     columns: ColumnBuilder,
     failures: Vec<(usize, Error)>,
 }
@@ -452,6 +458,7 @@ impl<'a> FeatureColumnsBuilder<'a> {
         Self {
             index,
             selection,
+            has_columns,
             columns: ColumnBuilder::new(&selection.projection.group.schema, ordinals, entities),
             statuses: Vec::with_capacity(entities),
             event_times: Vec::with_capacity(entities),
@@ -459,7 +466,7 @@ impl<'a> FeatureColumnsBuilder<'a> {
         }
     }
 
-    /// Adds the next entity. Its values are added to `tensor` if there is one, and otherwise to the columns.
+    /// Adds the next entity. Its values are added to `tensor` and to the columns, as far as they exist.
     fn add(&mut self, entity: usize, result: KeyResult, now_nanos: u64, tensor: Option<&mut TensorBuilder>) {
         let added = result.and_then(|found| self.add_row(entity, &found, now_nanos, tensor));
         let (status, event_time) = added.unwrap_or_else(|error| {
@@ -490,10 +497,11 @@ impl<'a> FeatureColumnsBuilder<'a> {
             }
             (_, row) => row,
         };
-        match (row, tensor) {
-            (Some(row), Some(tensor)) => tensor.push(self.index, entity, &row)?,
-            (Some(row), None) => self.columns.push(&row)?,
-            (None, _) => {}
+        if let Some((row, tensor)) = row.as_ref().zip(tensor) {
+            tensor.push(self.index, entity, row)?;
+        }
+        if let Some(row) = row.filter(|_| self.has_columns) {
+            self.columns.push(&row)?;
         }
         Ok((status, event_time))
     }

@@ -447,3 +447,18 @@ groups:
         annotations:
           summary: "The statistics of {{ $labels.feature_group }} cannot be updated, or a baseline is lost."
           runbook_url: docs/operations/runbooks/GranaryDriftNotChecked.md
+      - alert: GranaryServingSkew
+        expr: max by (job, feature_service) (granary_skew_ratio{job="granary", cause="any"}) > 0.05
+        # Longer than the time between two measurements.
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of the answers of {{ $labels.feature_service }} differ from a training set."
+          runbook_url: docs/operations/runbooks/GranaryServingSkew.md
+      - alert: GranarySkewNotMeasured
+        expr: min by (job, feature_service) (granary_skew_measurement_failing{job="granary"}) > 0
+        for: 30m
+        labels: {severity: warning}
+        annotations:
+          summary: "The skew of {{ $labels.feature_service }} cannot be measured."
+          runbook_url: docs/operations/runbooks/GranarySkewNotMeasured.md

@@ -29,8 +29,8 @@ impl Rehearsal<'_> {
                 None => {}
             }
         }
-        // A reader is always newer than its inputs.
-        let mut groups: Vec<_> = catalog.groups_with_versions().collect();
+        // A reader is always newer than its inputs. No file describes a serving log.
+        let mut groups: Vec<_> = catalog.groups_with_versions().filter(|it| it.serving_log.is_none()).collect();
         groups.sort_unstable_by_key(|group| std::cmp::Reverse(group.id));
         for group in groups {
             match self.defined.get(&group.name.to_lowercase()) {

@@ -30,17 +30,18 @@ impl Router {
         mut options: ReadOptions,
         computed: Option<ServiceRead>,
     ) -> Result<Features, Error> {
+        let logging = options.service.as_ref().and_then(|service| service.version().logging.as_ref());
+        let logged = logging.and_then(|logging| self.choose_for_log(logging, options.consistency.name()));
+        options.keeps_columns = logged.is_some();
         let Some(ServiceRead { plan, inputs }) = computed else {
-            return Ok(self.read_selected(keys, selected, options).await?.0);
+            let (mut features, cut_off) = self.read_selected(keys, selected, options).await?;
+            if let Some(logged) = logged {
+                self.log_read(logged, (keys, selected), (&features.selections, cut_off), Vec::new());
+                features.selections.iter_mut().for_each(|read| read.columns.retain(|_| features.tensor.is_none()));
+            }
+            return Ok(features);
         };
-        let mut lengths = selected.iter().map(|(_, list)| keys.get(*list).map_or(0, Vec::len));
-        let (rows, service) = (lengths.next().unwrap_or(0), &plan.service);
-        if !service.features.is_empty() && lengths.any(|length| length != rows) {
-            return Err(Error::invalid(format!(
-                "feature service {:?} computes features, so all lists of keys need the same length",
-                plan.group.name
-            )));
-        }
+        let (rows, service) = (entity_count(&plan, keys, selected)?, &plan.service);
         let copies = |input: &PutColumn| if input.values.len() == 1 { rows } else { 1 };
         options.input_bytes = inputs.iter().map(|input| copies(input) * input.values.byte_len()).sum();
         self.reserve_response(ResponseSize { empty_columns: 0, copies: options.input_bytes }, 0)?;
@@ -63,11 +64,9 @@ impl Router {
             )?;
             features.selections.push(computed);
         }
-        for read in &mut features.selections {
-            // The features that only expressions read are the last of their selections.
-            let outputs = read.outputs.iter().filter(|output| output.position < service.output_count);
-            read.outputs = outputs.map(|output| Output { index: output.position, ..output.clone() }).collect();
-            read.columns.truncate(read.outputs.len());
+        features.selections.iter_mut().for_each(|read| keep_outputs(read, service.output_count));
+        if let Some(logged) = logged {
+            self.log_read(logged, (keys, selected), (&features.selections, cut_off), inputs);
         }
         features.tensor =
             tensor.map(|number_type| move_to_tensor(number_type, &mut features.selections)).transpose()?;
@@ -124,6 +123,30 @@ impl Router {
             failures: failures.into_iter().collect(),
         })
     }
+}
+
+/// The length of the first list of keys.
+fn entity_count(
+    plan: &PlannedService,
+    keys: &[Vec<String>],
+    selected: &[(&ResolvedSelection, usize)],
+) -> Result<usize, Error> {
+    let mut lengths = selected.iter().map(|(_, list)| keys.get(*list).map_or(0, Vec::len));
+    let rows = lengths.next().unwrap_or(0);
+    if !plan.service.features.is_empty() && lengths.any(|length| length != rows) {
+        return Err(Error::invalid(format!(
+            "feature service {:?} computes features, so all lists of keys need the same length",
+            plan.group.name
+        )));
+    }
+    Ok(rows)
+}
+
+/// Removes the features that only expressions read, which are the last of their selection.
+fn keep_outputs(read: &mut FeatureColumns, output_count: usize) {
+    let outputs = read.outputs.iter().filter(|output| output.position < output_count);
+    read.outputs = outputs.map(|output| Output { index: output.position, ..output.clone() }).collect();
+    read.columns.truncate(read.outputs.len());
 }
 
 fn byte_len<'a>(columns: impl IntoIterator<Item = &'a Column>) -> usize {

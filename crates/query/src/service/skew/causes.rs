@@ -1,0 +1,122 @@
+//! Says why a served value differs from that of a training set.
+//!
+//! Three joins are the evidence: the training set; what was *known* at the cut-off; and what was known a little *earlier*, when
+//! no write that the read could have missed was in flight yet.
+
+/// Why a value differs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum Cause {
+    /// An event before the cut-off was written after the read, or during it.
+    LateData,
+    /// The event that was served has since been written again, reverted or deleted.
+    Correction,
+    /// A view had not caught up with what was written.
+    LaggingView,
+    /// A read at a weaker consistency level has missed a write.
+    StaleReplica,
+    /// The event that was served has a time after the cut-off.
+    FutureEvent,
+    /// A write has reached only the online store, or only the offline store.
+    OneStore,
+    Other,
+}
+
+impl Cause {
+    pub(super) const ALL: [Self; 7] = [
+        Self::LateData,
+        Self::Correction,
+        Self::LaggingView,
+        Self::StaleReplica,
+        Self::FutureEvent,
+        Self::OneStore,
+        Self::Other,
+    ];
+
+    pub(super) fn name(self) -> &'static str {
+        match self {
+            Self::LateData => "late_data",
+            Self::Correction => "correction",
+            Self::LaggingView => "lagging_view",
+            Self::StaleReplica => "stale_replica",
+            Self::FutureEvent => "future_event",
+            Self::OneStore => "one_store",
+            Self::Other => "other",
+        }
+    }
+}
+
+/// What a selection reads.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Source {
+    Group,
+    WindowView,
+    ScheduledView,
+}
+
+/// The event times of one record in the read and in the three joins, in microseconds. `None`, for no record, is less than any time.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct RecordTimes {
+    pub(super) source: Source,
+    pub(super) served: Option<i64>,
+    pub(super) training: Option<i64>,
+    pub(super) known: Option<i64>,
+    pub(super) earlier: Option<i64>,
+}
+
+/// A served value that is not that of the training set.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Difference {
+    pub(super) served_at_us: i64,
+    pub(super) cut_off_us: i64,
+    pub(super) is_linearizable: bool,
+    /// Whether the other two joins have the served value.
+    pub(super) is_as_known: bool,
+    pub(super) is_as_earlier: bool,
+}
+
+impl Difference {
+    /// `records` are those that the feature is read or computed from. Of several, one whose event differs takes the blame.
+    pub(super) fn cause(self, mut records: impl Iterator<Item = RecordTimes> + Clone) -> Cause {
+        let other_event = records.clone().find(|record| record.served != record.training);
+        let window = records.clone().find(|record| record.source == Source::WindowView);
+        other_event.or(window).or_else(|| records.next()).map_or(Cause::Other, |record| self.cause_in(record))
+    }
+
+    fn cause_in(self, RecordTimes { source, served, training, known, earlier }: RecordTimes) -> Cause {
+        let written_since = if training > served { Cause::LateData } else { Cause::Correction };
+        let has_missed_a_write = self.is_as_earlier || (earlier <= served && served < known);
+        match source {
+            Source::WindowView if self.is_as_known => Cause::LateData,
+            Source::WindowView => Cause::LaggingView,
+            _ if served > Some(self.cut_off_us) => Cause::FutureEvent,
+            Source::ScheduledView if training > served => Cause::LaggingView,
+            Source::ScheduledView => Cause::Correction,
+            Source::Group if self.is_as_known => written_since,
+            // The caller has chosen a cut-off in the past, but stored features are always read as of now.
+            Source::Group if self.cut_off_us < self.served_at_us => Cause::Other,
+            Source::Group if !self.is_linearizable && (has_missed_a_write || served <= known) => Cause::StaleReplica,
+            Source::Group if has_missed_a_write => written_since,
+            Source::Group => Cause::OneStore,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The end-to-end tests have the other causes, which can be brought about at will.
+    #[test]
+    fn a_write_that_a_read_has_missed_is_told_by_its_age_and_the_consistency_level() {
+        let cause = |is_linearizable, earlier| {
+            let (served, known) = (Some(10), Some(20));
+            let record = RecordTimes { source: Source::Group, served, training: known, known, earlier };
+            let is_as_earlier = earlier == served;
+            Difference { served_at_us: 30, cut_off_us: 31, is_linearizable, is_as_known: false, is_as_earlier }
+                .cause([record].into_iter())
+        };
+        assert_eq!([Some(10), Some(5), None].map(|earlier| cause(true, earlier)), [Cause::LateData; 3]);
+        assert_eq!(cause(true, Some(20)), Cause::OneStore);
+        assert_eq!([Some(10), Some(20)].map(|earlier| cause(false, earlier)), [Cause::StaleReplica; 2]);
+    }
+}

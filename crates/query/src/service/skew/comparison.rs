@@ -1,0 +1,344 @@
+//! Reads a sample of a serving log, joins it with the history, and counts the differences.
+//!
+//! The sample is a temporary file. A join keeps the order of its rows, so only one flag for each value stays in memory.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, make_comparator};
+use arrow::compute::{SortOptions, cast};
+use arrow::datatypes::{DataType, TimestampMicrosecondType};
+use datafusion::common::ScalarValue;
+use datafusion::prelude::{ident, lit};
+use futures::TryStreamExt;
+use futures::future::BoxFuture;
+use granary_catalog::ServiceVersion;
+use granary_proto::convert::expression_from_wire;
+use granary_proto::v1::{Skew, SkewCause, SkewReport, TrainingSetOptions};
+use granary_types::serving_log::{CONSISTENCY, CUT_OFF, FOUND, LINEARIZABLE, LOG_ID, SERVED_AT, ServingLog};
+use granary_types::{ApiError, FeatureGroup, FeatureOrdinal};
+
+use super::METHOD;
+use super::causes::{Cause, Difference, RecordTimes, Source};
+use crate::Error;
+use crate::joins::{JoinPlan, JoinedGroup, PointInTimeJoinExec, ResultColumns, joined_groups, joins_of};
+use crate::service::Inner;
+use crate::spool::{Spool, SpooledRows};
+use crate::sql::Session;
+
+/// About the most rows of a sample, and the most bytes that the evidence about them takes.
+const ROWS_MAX: usize = 100_000;
+const EVIDENCE_BYTES_MAX: usize = 32 << 20;
+/// A write that was accepted this long before a read may still have been in flight.
+const IN_FLIGHT_NANOS: i64 = 1_000_000_000;
+/// The column of the sample that is so much earlier than the read.
+const EARLIER: &str = "granary_earlier";
+
+/// The measurement of one log.
+struct Comparison<'a> {
+    inner: &'a Inner,
+    session: &'a Session,
+    version: &'a ServiceVersion,
+    log: &'a Arc<FeatureGroup>,
+    layout: &'a ServingLog,
+    /// For each selection.
+    sources: Vec<Source>,
+    /// The log's features that the model gets, in their order, each with the selections that it depends on.
+    outputs: Vec<(FeatureOrdinal, Vec<usize>)>,
+}
+
+/// What one join says about the sample. The inner lists have one element for each row.
+#[derive(Clone)]
+struct Joined {
+    /// For each output, whether the join has the served value.
+    is_same: Vec<Vec<bool>>,
+    /// For each selection, the event time of the joined record; empty for a window view.
+    event_times: Vec<Vec<Option<i64>>>,
+}
+
+/// The counts of a feature, or of whole rows.
+#[derive(Default, Clone)]
+struct Tally {
+    compared: u64,
+    differing: u64,
+    causes: BTreeMap<Cause, (u64, String)>,
+}
+
+/// Compares the rows of a log that were served in `period`, which is in microseconds since the Unix epoch.
+pub(super) fn compare<'a>(
+    inner: &'a Inner,
+    session: &'a Session,
+    (version, log): (&'a ServiceVersion, &'a Arc<FeatureGroup>),
+    period: Range<i64>,
+) -> BoxFuture<'a, Result<SkewReport, Error>> {
+    Box::pin(async move {
+        let comparison = Comparison::new(inner, session, version, log)?;
+        let rows_max = ROWS_MAX.min(EVIDENCE_BYTES_MAX / comparison.row_bytes());
+        let (logged_rows, sample) = comparison.sample(&period, rows_max).await?;
+        let _memory = session.reserve_memory("skew", logged_rows.min(rows_max) * comparison.row_bytes())?;
+        let cut_off = column(CUT_OFF);
+        let training = comparison.join(&sample, &cut_off, false).await?;
+        let [known, earlier] = match training.is_same.iter().flatten().all(|is_same| *is_same) {
+            true => [training.clone(), training.clone()],
+            false => [comparison.join(&sample, &cut_off, true).await?, comparison.join(&sample, EARLIER, true).await?],
+        };
+        let (total, tallies) = comparison.count(&sample, [&training, &known, &earlier])?;
+        let named =
+            |(tally, (feature, _)): (Tally, &(FeatureOrdinal, Vec<usize>))| tally.into_skew(comparison.name(*feature));
+        Ok(SkewReport {
+            feature_service: comparison.layout.reference(),
+            since_us: period.start,
+            until_us: period.end,
+            computed_at_us: inner.runtime.now_micros(),
+            logged_rows: logged_rows as u64,
+            total: Some(total.into_skew("")),
+            features: tallies.into_iter().zip(&comparison.outputs).map(named).collect(),
+        })
+    })
+}
+
+impl<'a> Comparison<'a> {
+    fn new(
+        inner: &'a Inner,
+        session: &'a Session,
+        version: &'a ServiceVersion,
+        log: &'a Arc<FeatureGroup>,
+    ) -> Result<Self, ApiError> {
+        let (layout, catalog) = (log.serving_log.as_deref().expect("it is a log"), session.access().visible());
+        let (mut groups, mut outputs) = (Vec::new(), Vec::new());
+        for (index, selection) in layout.selections.iter().enumerate() {
+            groups.push(catalog.group_by_id(selection.group).ok_or_else(|| catalog.unknown_group(&log.name))?);
+            outputs.extend(selection.features.iter().map(|(_, of_log)| (*of_log, vec![index])));
+        }
+        let computed = version.statement.iter().flat_map(|statement| &statement.computed_features);
+        for (feature, of_log) in computed.zip(&layout.computed_features) {
+            let variables = expression_from_wire(&feature.expression.clone().unwrap_or_default())?.variables;
+            let is_read = |index: &usize| {
+                variables.iter().any(|it| version.selections[*index].selected(groups[*index]).column_of(it).is_some())
+            };
+            outputs.push((*of_log, (0..groups.len()).filter(is_read).collect()));
+        }
+        outputs.sort_unstable();
+        let source = |group: &&Arc<FeatureGroup>| match (&group.view, &group.schedule) {
+            (Some(_), _) => Source::WindowView,
+            (_, Some(_)) => Source::ScheduledView,
+            (None, None) => Source::Group,
+        };
+        Ok(Self { inner, session, version, log, layout, sources: groups.iter().map(source).collect(), outputs })
+    }
+
+    fn name(&self, feature: FeatureOrdinal) -> &'a str {
+        &self.log.schema.features()[usize::from(feature.0)].name
+    }
+
+    /// The memory of the evidence about one row.
+    fn row_bytes(&self) -> usize {
+        3 * (self.outputs.len() + size_of::<Option<i64>>() * self.sources.len())
+    }
+
+    /// Returns the number of rows in the period, and about `rows_max` of them. The sample has the features of the log in their
+    /// order, then [`EARLIER`], and then the request inputs under their own names.
+    fn sample(&self, period: &Range<i64>, rows_max: usize) -> BoxFuture<'_, Result<(usize, SpooledRows), Error>> {
+        let time = |micros| lit(ScalarValue::TimestampMicrosecond(Some(micros), Some("UTC".into())));
+        let served_at = ident(self.name(SERVED_AT));
+        let is_in_period = served_at.clone().gt_eq(time(period.start)).and(served_at.clone().lt(time(period.end)));
+        let features = self.log.schema.features().iter().map(|it| ident(&it.name).alias(column(it.ordinal)));
+        let mut columns: Vec<_> = features.collect();
+        columns.push((served_at - lit(ScalarValue::new_interval_mdn(0, 0, IN_FLIGHT_NANOS))).alias(EARLIER));
+        let inputs = self.version.statement.iter().flat_map(|statement| &statement.request_inputs);
+        columns.extend(
+            inputs.zip(&self.layout.request_inputs).map(|(it, of_log)| ident(self.name(*of_log)).alias(&it.name)),
+        );
+        Box::pin(async move {
+            let table = self.session.table(self.log, None).await?.provider;
+            let mut rows = self.session.read(table)?.filter(is_in_period)?;
+            let count = rows.clone().count().await?;
+            if count > rows_max {
+                // The ids are uniformly random, and files are sorted by them.
+                let end = format!("{:016x}", u64::MAX / count as u64 * rows_max as u64);
+                rows = rows.filter(ident(self.name(LOG_ID)).lt(lit(end)))?.limit(0, Some(2 * rows_max))?;
+            }
+            let mut batches = rows.select(columns)?.execute_stream().await?;
+            let mut file = Spool::create(self.session.temporary_file()?, batches.schema())?;
+            while let Some(batch) = batches.try_next().await? {
+                file.write(&batch)?;
+            }
+            Ok((count, file.finish()?))
+        })
+    }
+
+    /// The joins of the service, by the keys in the sample, and then a join of the event times for each stored group.
+    fn joined_groups(&self, is_known_then: bool) -> Result<Vec<JoinedGroup>, ApiError> {
+        let (access, feature_service) = (self.session.access(), self.layout.service.clone());
+        let options =
+            TrainingSetOptions { feature_service, feature_service_version: self.layout.version, ..Default::default() };
+        let (_, mut joins) = joins_of(access.caller(), access.visible(), &options)?;
+        for (join, logged) in joins.iter_mut().zip(&self.layout.selections) {
+            join.spine_key_column = logged.keys.iter().copied().map(column).collect::<Vec<_>>().join("+");
+        }
+        let mut groups = joined_groups(access, &joins, is_known_then, self.inner.settings.joins_max)?;
+        let stored = groups.iter().enumerate().filter(|(_, joined)| joined.group.view.is_none());
+        let event_times: Vec<_> = stored.map(|(index, joined)| joined.event_times(event_time_column(index))).collect();
+        groups.extend(event_times);
+        Ok(groups)
+    }
+
+    fn join<'b>(
+        &'b self,
+        sample: &'b SpooledRows,
+        cut_off: &'b str,
+        is_known_then: bool,
+    ) -> BoxFuture<'b, Result<Joined, Error>> {
+        Box::pin(async move {
+            let (spine, groups) = (sample.scan()?, self.joined_groups(is_known_then)?);
+            let environment = Arc::clone(&self.inner.joins);
+            let mut plan =
+                JoinPlan::open(environment, self.session.clone(), METHOD, groups, cut_off.to_owned()).await?;
+            plan.name_features(&spine.schema());
+            let plan = Arc::new(plan.with_statement(self.version.statement.as_deref().cloned())?);
+            let (result, first_output) = (ResultColumns::of(&plan, &spine.schema())?, spine.schema().fields().len());
+            let mut batches = self.session.execute(Arc::new(PointInTimeJoinExec::of_joined_rows(spine, plan)?))?;
+            let mut joined = Joined {
+                is_same: vec![Vec::new(); self.outputs.len()],
+                event_times: vec![Vec::new(); self.sources.len()],
+            };
+            while let Some(rows) = batches.try_next().await? {
+                let values = result.convert(&rows)?;
+                let trained = self.outputs.iter().zip(&values.columns()[first_output..]);
+                for (is_same, ((feature, _), trained)) in joined.is_same.iter_mut().zip(trained) {
+                    is_same.extend(equal_values(logged(&rows, *feature), trained)?);
+                }
+                for (index, times) in joined.event_times.iter_mut().enumerate() {
+                    let column = rows.column_by_name(&event_time_column(index));
+                    times.extend(column.into_iter().flat_map(|it| it.as_primitive::<TimestampMicrosecondType>()));
+                }
+            }
+            Ok(joined)
+        })
+    }
+
+    /// Returns the counts of whole rows, and those of each output.
+    fn count(&self, sample: &SpooledRows, joins: [&Joined; 3]) -> Result<(Tally, Vec<Tally>), Error> {
+        let (mut total, mut tallies, mut first) = (Tally::default(), vec![Tally::default(); self.outputs.len()], 0);
+        for rows in sample.read()? {
+            let rows = with_plain_texts(&rows?, self.layout)?;
+            for row in 0..rows.num_rows() {
+                let evidence = Evidence { comparison: self, rows: &rows, row, joins, index: first + row };
+                let (id, mut causes) = (logged(&rows, LOG_ID).as_string::<i32>().value(row), Vec::new());
+                for (output, tally) in tallies.iter_mut().enumerate().filter(|(output, _)| evidence.is_served(*output))
+                {
+                    let cause = evidence.cause(output);
+                    tally.add(cause.as_slice(), id);
+                    causes.extend(cause.filter(|cause| !causes.contains(cause)));
+                }
+                total.add(&causes, id);
+            }
+            first += rows.num_rows();
+        }
+        Ok((total, tallies))
+    }
+}
+
+/// All that is known about one row of the sample.
+struct Evidence<'a> {
+    comparison: &'a Comparison<'a>,
+    rows: &'a RecordBatch,
+    /// Its index in `rows`, and in the whole sample.
+    row: usize,
+    index: usize,
+    /// The training set, what was known then, and what was known earlier.
+    joins: [&'a Joined; 3],
+}
+
+impl Evidence<'_> {
+    /// False if the read had fewer keys for the output's selection than for another.
+    fn is_served(&self, output: usize) -> bool {
+        let selections = &self.comparison.layout.selections;
+        self.comparison.outputs[output].1.iter().all(|index| self.text(selections[*index].status()).is_some())
+    }
+
+    /// `None` if the training set has the served value.
+    fn cause(&self, output: usize) -> Option<Cause> {
+        let [is_as_training, is_as_known, is_as_earlier] = self.joins.map(|it| it.is_same[output][self.index]);
+        if is_as_training {
+            return None;
+        }
+        let difference = Difference {
+            served_at_us: self.time(SERVED_AT).unwrap_or(0),
+            cut_off_us: self.time(CUT_OFF).unwrap_or(0),
+            is_linearizable: self.text(CONSISTENCY) == Some(LINEARIZABLE),
+            is_as_known,
+            is_as_earlier,
+        };
+        Some(difference.cause(self.comparison.outputs[output].1.iter().map(|index| self.record_times(*index))))
+    }
+
+    fn record_times(&self, index: usize) -> RecordTimes {
+        let selection = &self.comparison.layout.selections[index];
+        let served = self.time(selection.event_time()).filter(|_| self.text(selection.status()) == Some(FOUND));
+        let [training, known, earlier] = self.joins.map(|it| it.event_times[index].get(self.index).copied().flatten());
+        RecordTimes { source: self.comparison.sources[index], served, training, known, earlier }
+    }
+
+    fn time(&self, feature: FeatureOrdinal) -> Option<i64> {
+        let times = logged(self.rows, feature).as_primitive::<TimestampMicrosecondType>();
+        times.is_valid(self.row).then(|| times.value(self.row))
+    }
+
+    fn text(&self, feature: FeatureOrdinal) -> Option<&str> {
+        let texts = logged(self.rows, feature).as_string::<i32>();
+        texts.is_valid(self.row).then(|| texts.value(self.row))
+    }
+}
+
+impl Tally {
+    /// Counts a row, which differs if it has `causes`.
+    fn add(&mut self, causes: &[Cause], log_id: &str) {
+        self.compared += 1;
+        self.differing += u64::from(!causes.is_empty());
+        for cause in causes {
+            self.causes.entry(*cause).or_insert_with(|| (0, log_id.to_owned())).0 += 1;
+        }
+    }
+
+    fn into_skew(self, name: &str) -> Skew {
+        let cause = |(cause, (rows, example_log_id)): (Cause, (u64, String))| SkewCause {
+            cause: cause.name().to_owned(),
+            rows,
+            example_log_id,
+        };
+        let mut causes: Vec<_> = self.causes.into_iter().map(cause).collect();
+        causes.sort_by_key(|cause| std::cmp::Reverse(cause.rows));
+        Skew { name: name.to_owned(), compared_rows: self.compared, differing_rows: self.differing, causes }
+    }
+}
+
+/// The name of a feature of the log in the sample. No feature of a service can have that name.
+fn column(feature: FeatureOrdinal) -> String {
+    format!("granary_logged_{}", feature.0)
+}
+
+fn event_time_column(selection: usize) -> String {
+    format!("granary_event_time_{selection}")
+}
+
+fn logged(rows: &RecordBatch, feature: FeatureOrdinal) -> &ArrayRef {
+    rows.column(feature.0.into())
+}
+
+/// The same rows, in which the texts that [`Evidence`] reads have the type Utf8.
+fn with_plain_texts(rows: &RecordBatch, layout: &ServingLog) -> Result<RecordBatch, Error> {
+    let mut columns = rows.columns().to_vec();
+    for feature in layout.selections.iter().map(|selection| selection.status()).chain([LOG_ID, CONSISTENCY]) {
+        columns[usize::from(feature.0)] = cast(logged(rows, feature), &DataType::Utf8)?;
+    }
+    Ok(RecordBatch::try_from_iter(rows.schema_ref().fields().iter().map(|field| field.name()).zip(columns))?)
+}
+
+/// For each row, whether both columns have the same value. Two nulls are the same.
+fn equal_values(served: &ArrayRef, trained: &ArrayRef) -> Result<Vec<bool>, Error> {
+    let trained = cast(trained, served.data_type())?;
+    let compare = make_comparator(served.as_ref(), trained.as_ref(), SortOptions::default())?;
+    Ok((0..served.len()).map(|row| compare(row, row).is_eq()).collect())
+}
