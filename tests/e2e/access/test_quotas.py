@@ -453,7 +453,7 @@ def test_a_load_that_is_throttled_midway_is_repeated(cluster, team, tmp_path):
         load = pool.submit(run, "load", team.name, str(file))
         wait_until(lambda: "too many large requests" in str(client.call("ListJobs", feature_group=team.name)), 60, "a throttled load")
     load.result()
-    assert run("sql", f"SELECT count(*) AS n FROM {team.name}", "--output=csv").split()[:2] == ["n", "20"]
+    assert run("sql", f"SELECT count(*) AS n FROM {team.name} WHERE city LIKE 'y%'", "--output=csv").split()[:2] == ["n", "20"]
     query.stop()
 
 
