@@ -317,6 +317,15 @@ impl CatalogView {
             .map_err(|_| unknown_service(name, self.services.iter().map(|service| service.name.as_str())))
     }
 
+    /// Like [`Self::service`], for a caller who may not list services: the error names no other service.
+    ///
+    /// # Errors
+    /// `NotFound`.
+    pub fn service_without_suggestions(&self, name: &str) -> Result<&Arc<FeatureService>, Error> {
+        self.service(name)
+            .map_err(|error| Error { message: format!("feature service {name:?} does not exist"), ..error })
+    }
+
     /// Describes a feature service for users, at a version; 0 means the current version.
     ///
     /// # Errors

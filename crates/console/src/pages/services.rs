@@ -9,7 +9,7 @@ use granary_proto::signature;
 use granary_proto::v1::LineageNode;
 use granary_router::{GetCommand, OnlineRecord, ValueRef};
 use granary_types::ttl::is_fresh;
-use granary_types::{Error, ErrorKind, Feature, FeatureGroup};
+use granary_types::{Error, Feature, FeatureGroup};
 use maud::{Markup, html};
 
 use super::record::values;
@@ -76,10 +76,7 @@ pub(crate) fn list(visit: &Visit) -> Result<Page, Error> {
 pub(crate) async fn show(visit: &Visit, name: &str) -> Result<Page, Error> {
     visit.caller.authorize(Action::DescribeFeatureService, Resource::Service(name))?;
     let catalog = visit.console.query.catalog();
-    // The catalog's message names other services.
-    let service = catalog
-        .service(name)
-        .map_err(|_| Error::new(ErrorKind::NotFound, format!("feature service {name:?} does not exist")))?;
+    let service = catalog.service_without_suggestions(name)?;
     let version = service.version(visit.parameter("version").parse().unwrap_or(0))?;
     let mut keys: Vec<&str> = version.selections.iter().map(|selection| selection.keys.as_str()).collect();
     keys.sort_unstable();

@@ -27,10 +27,7 @@ pub(crate) fn joins_of(
         (false, false) => Err(ApiError::invalid("a training set names a feature service or joins, not both")),
         (false, true) => {
             if !caller.is_unrestricted() {
-                // The catalog's message names other services.
-                let unknown =
-                    |error| ApiError { message: format!("feature service {service:?} does not exist"), ..error };
-                catalog.service(service).map_err(unknown)?;
+                catalog.service_without_suggestions(service)?;
             }
             let (version, selections) = catalog.selections(service, version)?;
             let join = |selection: FeatureSelection| JoinedFeatureGroup {

@@ -94,9 +94,7 @@ fn find_log<'a>(
     catalog: &'a CatalogView,
     MeasureSkewRequest { feature_service: name, version, .. }: &MeasureSkewRequest,
 ) -> Result<(&'a ServiceVersion, &'a Arc<FeatureGroup>), ApiError> {
-    // The catalog's message names other services.
-    let unknown = |_| ApiError::new(ErrorKind::NotFound, format!("feature service {name:?} does not exist"));
-    let service = catalog.service(name).map_err(unknown)?;
+    let service = catalog.service_without_suggestions(name)?;
     let version = service.version(*version)?;
     let log = catalog.serving_log(service, version).ok_or_else(|| {
         let service = format!("{name}@{}", version.version);

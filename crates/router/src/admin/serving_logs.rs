@@ -9,7 +9,7 @@ use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::{CreateGroup, SetServingLog};
 use granary_proto::v1;
 use granary_types::serving_log::LOG_ID;
-use granary_types::{Error, ErrorKind, FeatureGroup};
+use granary_types::{Error, FeatureGroup};
 use serde_json::json;
 
 use crate::Router;
@@ -44,9 +44,7 @@ impl Router {
         if !(0.0..=1.0).contains(&share) {
             return Err(Error::invalid(format!("the share of the logged reads is from 0 to 1: share={share}")));
         }
-        // The catalog's message names other services.
-        let unknown = |_| Error::new(ErrorKind::NotFound, format!("feature service {name:?} does not exist"));
-        let service = catalog.service(name).map_err(unknown)?;
+        let service = catalog.service_without_suggestions(name)?;
         let version = service.version(request.version)?;
         let existing = catalog.serving_log(service, version);
         if existing.is_none() && share > 0.0 {

@@ -39,9 +39,7 @@ impl Inner {
         self.catalog_sync.run(self.settings.node_call_timeout).await?;
         let (catalog, name) = (Arc::clone(&self.catalog.borrow()), &request.feature_service);
         catalog.membership().check_version(MONITORING_VERSION, "baselines")?;
-        // The catalog's message names other services.
-        let unknown = |_| ApiError::new(ErrorKind::NotFound, format!("feature service {name:?} does not exist"));
-        let version = catalog.service(name).map_err(unknown)?.version(request.version)?;
+        let version = catalog.service_without_suggestions(name)?.version(request.version)?;
         let baseline = match request.training_set.is_empty() {
             true => None,
             false => Some(self.checked_baseline(caller, &catalog, version, request).await?),
