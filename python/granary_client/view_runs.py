@@ -52,7 +52,7 @@ class ViewRun:
         is_backfill: Whether that job was a backfill.
         started_at: When its query began.
         duration: Of its query.
-        rows: Of the result.
+        rows: Of the result. This count and the next two are `None` if the caller may not read the view's history.
         rows_without_key: The rows that were left out because their key was null or empty.
         removed_keys: The keys that have left the result, and got a row of nulls.
         input_versions: The version of each table that was read, by the name of its group or view.
@@ -64,9 +64,9 @@ class ViewRun:
     is_backfill: bool
     started_at: dt.datetime
     duration: dt.timedelta
-    rows: int
-    rows_without_key: int
-    removed_keys: int
+    rows: int | None
+    rows_without_key: int | None
+    removed_keys: int | None
     input_versions: dict[str, int]
 
 
@@ -102,8 +102,8 @@ def _parse_run(run: wire.ViewRun) -> ViewRun:
         is_backfill=run.is_backfill,
         started_at=from_millis(run.started_at_ms),
         duration=dt.timedelta(milliseconds=run.duration_ms),
-        rows=run.rows,
-        rows_without_key=run.rows_without_key,
-        removed_keys=run.removed_keys,
+        rows=run.rows if run.HasField("rows") else None,
+        rows_without_key=run.rows_without_key if run.HasField("rows_without_key") else None,
+        removed_keys=run.removed_keys if run.HasField("removed_keys") else None,
         input_versions=dict(sorted(run.input_versions.items())),
     )

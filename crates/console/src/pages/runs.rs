@@ -28,7 +28,7 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Result<Page, Error> {
     let body = html! {
         h1 { (group_link(&group.short_reference())) " / runs" }
         (state(visit, view, &listed))
-        section { (history(view, &listed.history)) (runs(visit, &group, shown)) (pages) }
+        section { (history(view, &listed.history)) (runs(visit, shown)) (pages) }
     };
     Ok(Page::new(Section::Groups, &format!("{name} / runs"), body))
 }
@@ -44,7 +44,7 @@ pub(super) async fn summary(visit: &Visit, group: &Arc<FeatureGroup>) -> Markup 
                 section {
                     h2 { "Last runs" }
                     (history(view, &listed.history))
-                    (runs(visit, group, &listed.runs))
+                    (runs(visit, &listed.runs))
                     @if !listed.runs.is_empty() { p { a href={ (group_url(&group.short_reference())) "/runs" } { "More runs" } } }
                 }
             },
@@ -96,13 +96,12 @@ fn history(view: &ScheduledView, ranges: &[RunRange]) -> Markup {
     }
 }
 
-fn runs(visit: &Visit, group: &Arc<FeatureGroup>, runs: &[ViewRun]) -> Markup {
-    let sees_rows = matches!(visit.caller.may_read(Action::ReadHistory, group), Ok(Some(_)));
+fn runs(visit: &Visit, runs: &[ViewRun]) -> Markup {
     let rows = html! {
         @for run in runs {
             tr {
                 th scope="row" { (time(micros(run.end_s))) }
-                td.nowrap { @if sees_rows { (row_counts(run)) } @else { (muted("hidden")) } }
+                td.nowrap { @if run.rows.is_some() { (row_counts(run)) } @else { (muted("hidden")) } }
                 td { (age(run.started_at_ms.cast_signed() * 1_000, visit.now_us())) }
                 td.nowrap { (count(run.duration_ms)) " ms" }
                 td { (with_commas(run.input_versions.iter().map(|(input, version)| html! { (group_link(input)) ": " (version) }))) }
@@ -116,9 +115,9 @@ fn runs(visit: &Visit, group: &Arc<FeatureGroup>, runs: &[ViewRun]) -> Markup {
 
 fn row_counts(run: &ViewRun) -> Markup {
     html! {
-        (count(run.rows))
-        @if run.removed_keys > 0 { " " (muted(format!("· {} removed", counted(run.removed_keys as usize, "key")))) }
-        @if run.rows_without_key > 0 { " " (badge(false, &format!("{} without a key", count(run.rows_without_key)))) }
+        (count(run.rows()))
+        @if run.removed_keys() > 0 { " " (muted(format!("· {} removed", counted(run.removed_keys() as usize, "key")))) }
+        @if run.rows_without_key() > 0 { " " (badge(false, &format!("{} without a key", count(run.rows_without_key())))) }
     }
 }
 

@@ -211,26 +211,16 @@ async fn failure(store: &JobStore, caller: &Caller, view: &Arc<FeatureGroup>, jo
 }
 
 fn run_to_wire(schedule: &ScheduledView, run: PastRun, shows_rows: bool) -> ViewRun {
-    let PastRun {
-        end,
-        job,
-        is_backfill,
-        started_at_ms,
-        duration_ms,
-        rows,
-        rows_without_key,
-        removed_keys,
-        input_versions,
-    } = run;
-    let run = ViewRun {
-        end_s: end,
-        counts_from_s: schedule.due_at(end),
-        job,
-        is_backfill,
-        started_at_ms,
-        duration_ms,
-        input_versions,
-        ..Default::default()
-    };
-    if shows_rows { ViewRun { rows, rows_without_key, removed_keys, ..run } } else { run }
+    ViewRun {
+        end_s: run.end,
+        counts_from_s: schedule.due_at(run.end),
+        job: run.job,
+        is_backfill: run.is_backfill,
+        started_at_ms: run.started_at_ms,
+        duration_ms: run.duration_ms,
+        rows: shows_rows.then_some(run.rows),
+        rows_without_key: shows_rows.then_some(run.rows_without_key),
+        removed_keys: shows_rows.then_some(run.removed_keys),
+        input_versions: run.input_versions,
+    }
 }

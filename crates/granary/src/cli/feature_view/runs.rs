@@ -97,14 +97,15 @@ pub(super) fn state_text(response: &ListViewRunsResponse) -> String {
 
 fn row(run: &ViewRun) -> Vec<String> {
     let inputs: Vec<_> = run.input_versions.iter().map(|(name, version)| format!("{name}={version}")).collect();
+    let count = |count: Option<u64>| count.map_or_else(|| "hidden".to_owned(), |count| count.to_string());
     vec![
         seconds_text(run.end_s),
         if run.is_backfill { "backfill" } else { "run" }.to_owned(),
         time_text(run.started_at_ms / 1_000 * 1_000),
         format!("{} ms", run.duration_ms),
-        run.rows.to_string(),
-        run.rows_without_key.to_string(),
-        run.removed_keys.to_string(),
+        count(run.rows),
+        count(run.rows_without_key),
+        count(run.removed_keys),
         inputs.join(", "),
         run.job.clone(),
     ]
