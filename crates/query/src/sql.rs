@@ -9,7 +9,7 @@
 //! * `workarounds` repairs wrong answers of DataFusion and delta-rs, until a later version is right.
 //! * `functions` has the arithmetic operators and the comparison of floats.
 //! * `scheduled_query` plans the query of a scheduled view, and `scheduled_runs` runs it.
-//! * `limits` refuses statements that are too large to plan.
+//! * `limits` refuses statements that are too large to plan, and `schema_limits` those with too many columns or too large types.
 //! * `value_limits` refuses computed values that are too large for the memory.
 //! * `local_times` refuses the expressions of a load that would take a local time as UTC.
 //! * `scan_conditions` removes the repeated conditions of a scan.
@@ -29,10 +29,12 @@ pub(crate) mod local_times;
 pub(crate) mod memory_pool;
 mod parser_budget;
 pub(crate) mod parser_dialect;
+mod relation_planner;
 pub(crate) mod rewrite;
 mod scan_conditions;
 pub(crate) mod scheduled_query;
 pub(crate) mod scheduled_runs;
+mod schema_limits;
 mod session;
 mod statements;
 pub(crate) mod tables;

@@ -37,7 +37,6 @@ use tokio::sync::mpsc;
 
 use crate::Error;
 use crate::sql::functions::arithmetic::ArithmeticPlanner;
-use crate::sql::limits::check_size;
 use crate::sql::rewrite::duplicate_columns::{self, ColumnNames};
 use crate::sql::rewrite::time_travel;
 use crate::sql::{Dialect, workarounds};
@@ -129,7 +128,6 @@ pub(crate) async fn run(
     sql: &str,
     check: &(dyn Fn(&LogicalPlan) -> Result<(), granary_types::Error> + Sync),
 ) -> Result<(SendableRecordBatchStream, SchemaRef), Error> {
-    check_size(sql)?;
     let mut translated = rewrite::rewrite(sql)?;
     let state = context.state();
     time_travel::resolve(&state, &mut translated.statement)?;

@@ -237,7 +237,7 @@ impl<'a> Phrase<'a> {
             return Err(self.error(format!("an expression has at most {TOKENS_MAX} words, values and signs")));
         }
         let tokens: Vec<_> = self.tokens().iter().map(|(token, _)| token.clone()).collect();
-        if nested_operators(&tokens.iter().map(|it| it.token.clone()).collect::<Vec<_>>()) > OPERATORS_MAX {
+        if nested_operators(&tokens) > OPERATORS_MAX {
             return Err(self.error(format!(
                 "an expression has at most {OPERATORS_MAX} operators in a row: group its parts in parentheses"
             )));

@@ -23,11 +23,12 @@ use super::cancellable_planning;
 use super::cancellation::{Cancellation, CancellationRule};
 use super::footer_cache::FooterCache;
 use super::functions::arithmetic::ArithmeticPlanner;
-use super::functions::arrow_casts;
 use super::limits::PlanningMemory;
 use super::memory_pool::MeasuredPool;
+use super::relation_planner::CheckedRelations;
 use super::rewrite::event_time_order::OrderEventTimes;
 use super::scan_conditions::DistinctScanConditions;
+use super::schema_limits::{self, CheckedLiterals};
 use super::session::{Session, SqlExtension};
 use super::tables::catalog::GroupCatalog;
 use super::tables::open_tables::{OpenTables, QueryTables};
@@ -241,6 +242,7 @@ fn template(settings: &Settings, builder: SessionStateBuilder, limits: &ValueLim
         .with_expr_planners(vec![
             Arc::new(ArrayPlanner(Dialect::Native)),
             Arc::new(ArithmeticPlanner::new(Dialect::Native)),
+            Arc::new(CheckedLiterals),
         ])
         .with_default_features()
         .with_config(config(settings))
@@ -255,9 +257,8 @@ fn template(settings: &Settings, builder: SessionStateBuilder, limits: &ValueLim
             template.register_udf(function)?;
         }
     }
-    for function in arrow_casts::functions() {
-        template.register_udf(function)?;
-    }
+    schema_limits::register(&mut template)?;
+    template.register_relation_planner(Arc::new(CheckedRelations))?;
     template.register_higher_order_function(trino::try_function())?;
     Ok(template)
 }

@@ -1,11 +1,9 @@
 //! The operators of both dialects, whose rules differ from DataFusion's.
 //!
 //! * [`arithmetic`]: operators fail on overflow and support intervals.
-//! * [`arrow_casts`]: the type that a text names has a limited depth.
 //! * [`intervals`]: multiplication, division and texts of intervals.
 
 pub(crate) mod arithmetic;
-pub(crate) mod arrow_casts;
 pub(crate) mod intervals;
 
 use datafusion::logical_expr::{ScalarUDF, Volatility};

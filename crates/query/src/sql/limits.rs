@@ -5,14 +5,15 @@
 
 use std::sync::Arc;
 
+use datafusion::common::{Result, plan_err};
 use datafusion::execution::memory_pool::{MemoryConsumer, MemoryPool, MemoryReservation};
-use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::keywords::Keyword;
-use datafusion::sql::sqlparser::tokenizer::{Token, Tokenizer};
+use datafusion::sql::sqlparser::parser::ParserError;
+use datafusion::sql::sqlparser::tokenizer::{Token, TokenWithSpan};
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_types::{ApiError, ErrorKind};
 
-use crate::Error;
+use super::parser_dialect::tokenize;
 
 /// The longest statement, in bytes. A spine may contain all its rows as `VALUES`. Athena's API checks its own lower
 /// limit.
@@ -55,25 +56,20 @@ const OPERATOR_WORDS: [&str; 28] = [
     "explain",
 ];
 
-/// Refuses a statement that is too long or may be nested too deeply.
-pub(crate) fn check_size(sql: &str) -> Result<(), Error> {
+/// Returns the tokens of a statement.
+///
+/// # Errors
+/// If the statement is too long, has an invalid token, or may be nested too deeply.
+pub(crate) fn checked_tokens(sql: &str) -> Result<Vec<TokenWithSpan>> {
     if sql.len() > SQL_BYTES_MAX {
-        return Err(granary_types::Error::invalid(format!(
-            "a statement has at most {SQL_BYTES_MAX} bytes, got {}",
-            sql.len()
-        ))
-        .into());
+        return plan_err!("a statement has at most {SQL_BYTES_MAX} bytes, got {}", sql.len());
     }
-    // If the text cannot be tokenized, the parser returns a better error.
-    let tokens = Tokenizer::new(&GenericDialect {}, sql).tokenize().unwrap_or_default();
+    let tokens = tokenize(sql).map_err(ParserError::from)?;
     let operators = nested_operators(&tokens);
     if operators > OPERATORS_MAX {
-        return Err(granary_types::Error::invalid(format!(
-            "a statement has at most {OPERATORS_MAX} operators, got {operators}: use IN (...) or a join"
-        ))
-        .into());
+        return plan_err!("a statement has at most {OPERATORS_MAX} operators, got {operators}: use IN (...) or a join");
     }
-    Ok(())
+    Ok(tokens)
 }
 
 /// The limits on the memory that planning a long statement takes, in bytes.
@@ -203,11 +199,11 @@ impl Level {
 }
 
 /// An upper bound of the number of operators on a path through the syntax tree.
-pub(crate) fn nested_operators(tokens: &[Token]) -> usize {
+pub(crate) fn nested_operators(tokens: &[TokenWithSpan]) -> usize {
     let mut levels = vec![Level::default()];
     // `UNION SELECT` counts as one operator.
     let (mut after_union, mut after_period) = (false, false);
-    for token in tokens {
+    for TokenWithSpan { token, .. } in tokens {
         let is_nested = levels.len() > 1;
         let Some(level) = levels.last_mut() else { return 0 };
         level.operators += usize::from(is_operator(token));
@@ -256,16 +252,16 @@ mod tests {
     #[test]
     fn deeply_nested_statements_must_be_refused() {
         let chain = |terms: usize| format!("SELECT 1 WHERE 1=1{}", " or 1=1".repeat(terms));
-        assert!(check_size(&chain(2_000)).is_ok());
-        assert!(check_size(&chain(20_000)).is_err());
+        assert!(checked_tokens(&chain(2_000)).is_ok());
+        assert!(checked_tokens(&chain(20_000)).is_err());
         for more in ["+1", "=1", "<1", "::int", "[1]", "||'a'", " is null", " union select 1", " not in (1)"] {
-            assert!(check_size(&format!("SELECT 1{}", more.repeat(5_001))).is_err(), "{more}");
+            assert!(checked_tokens(&format!("SELECT 1{}", more.repeat(5_001))).is_err(), "{more}");
         }
     }
 
     #[test]
     fn fields_and_deep_calls_count_as_operators() {
-        let operators = |sql| nested_operators(&Tokenizer::new(&GenericDialect {}, sql).tokenize().expect("tokens"));
+        let operators = |sql| nested_operators(&tokenize(sql).expect("tokens"));
         assert_eq!(["CASE WHEN s.t.a THEN s.t.b END", "s.t.a.b.c", "a MINUS b"].map(operators), [0, 2, 1]);
         assert_eq!(["SELECT f(g(a)), f(g(b))", "SELECT f(g(h(i(a)))), f(g(h(b)))"].map(operators), [1, 3]);
     }
@@ -279,9 +275,8 @@ mod tests {
     #[test]
     fn texts_and_names_must_not_count_as_operators() {
         let values = ["'2024-01-01T00:00:00+01:00 or not'", "\"a-b\"", "x.y", "(1)", "-- or +\n1"].join(", ");
-        assert!(check_size(&format!("SELECT {}1", format!("{values}, ").repeat(3_000))).is_ok());
-        assert!(check_size("SELECT 'no end").is_ok());
-        assert!(check_size(&"x".repeat(SQL_BYTES_MAX + 1)).is_err());
+        assert!(checked_tokens(&format!("SELECT {}1", format!("{values}, ").repeat(3_000))).is_ok());
+        assert!(checked_tokens(&"x".repeat(SQL_BYTES_MAX + 1)).is_err());
     }
 
     #[test]
@@ -292,7 +287,7 @@ mod tests {
             format!("WITH t AS (VALUES {rows} (1, -1, now())) SELECT * FROM t WHERE x IN ({}-1)", "-1, ".repeat(9_000)),
             format!("VALUES {rows} (1, -1, now())"),
         ] {
-            assert!(check_size(&spine).is_ok(), "{}", &spine[..40]);
+            assert!(checked_tokens(&spine).is_ok(), "{}", &spine[..40]);
         }
     }
 
@@ -300,10 +295,10 @@ mod tests {
     fn operators_in_dependent_parts_must_add_up() {
         let names =
             |count: usize| (1..count).map(|n| format!(", t{n} AS (SELECT x FROM t{})", n - 1)).collect::<String>();
-        assert!(check_size(&format!("WITH t0 AS (SELECT 1 AS x){} SELECT 1", names(1_000))).is_ok());
-        assert!(check_size(&format!("WITH t0 AS (SELECT 1 AS x){} SELECT 1", names(6_000))).is_err());
-        assert!(check_size(&format!("SELECT 1 FROM t{} WHERE true", ", t".repeat(6_000))).is_err());
-        assert!(check_size(&format!("SELECT f((1+1){})", "+(2)".repeat(5_001))).is_err());
-        assert!(check_size(&format!("SELECT 1{}", " UNION ALL SELECT 1".repeat(4_000))).is_ok());
+        assert!(checked_tokens(&format!("WITH t0 AS (SELECT 1 AS x){} SELECT 1", names(1_000))).is_ok());
+        assert!(checked_tokens(&format!("WITH t0 AS (SELECT 1 AS x){} SELECT 1", names(6_000))).is_err());
+        assert!(checked_tokens(&format!("SELECT 1 FROM t{} WHERE true", ", t".repeat(6_000))).is_err());
+        assert!(checked_tokens(&format!("SELECT f((1+1){})", "+(2)".repeat(5_001))).is_err());
+        assert!(checked_tokens(&format!("SELECT 1{}", " UNION ALL SELECT 1".repeat(4_000))).is_ok());
     }
 }

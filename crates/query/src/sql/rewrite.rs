@@ -48,6 +48,7 @@ pub(crate) mod visitor;
 mod wide_selects;
 pub(crate) mod with_names;
 
+use super::schema_limits;
 use super::workarounds::array_literals::ArrayLiterals;
 use super::workarounds::unsigned_results::SignedResults;
 use interval_literals::IntervalRewriter;
@@ -57,13 +58,14 @@ use wide_selects::remove_pipe_traces;
 /// Plans a statement whose columns have unique names ([`duplicate_columns::make_unique`]).
 ///
 /// # Errors
-/// When the planner refuses the statement, or when [`expanded_size`] or [`comparison_check`] does.
+/// When the planner refuses the statement, or when [`expanded_size`], [`schema_limits`] or [`comparison_check`] does.
 pub(crate) async fn plan(state: &SessionState, mut statement: Statement) -> Result<LogicalPlan> {
     let _ = rewrite_statement(&mut statement, &mut IntervalRewriter);
     let _ = rewrite_statement(&mut statement, &mut SignedResults);
     let _ = rewrite_statement(&mut statement, &mut ArrayLiterals);
     expanded_size::check_statement(&mut statement)?;
-    let plan = remove_pipe_traces(state.statement_to_plan(statement).await?)?;
+    let plan = remove_pipe_traces(schema_limits::counting_columns(state.statement_to_plan(statement)).await?)?;
+    schema_limits::check_types(plan.schema())?;
     comparison_check::check(&plan)?;
     Ok(plan)
 }

@@ -23,7 +23,6 @@ use granary_offline_store::arrow_schema;
 use granary_types::computed::without_version;
 use granary_types::{ApiError, FeatureGroup, FeatureGroupId, FeatureOrdinal, FeatureType};
 
-use super::limits::check_size;
 use super::rewrite::ast::{call, number, text};
 use super::rewrite::visitor::{Rewriter, rewrite_statement};
 use super::rewrite::with_names;
@@ -214,7 +213,6 @@ fn parse(state: &SessionState, sql: &str, period: [i64; 2]) -> Result<(Statement
     if sql.len() > QUERY_BYTES_MAX {
         return Err(plan_datafusion_err!("the query of a view has at most {QUERY_BYTES_MAX} bytes").into());
     }
-    check_size(sql)?;
     let (mut statement, mut parameters) =
         (statements::parse(sql)?, Parameters { state, period, tables: HashSet::new(), result: Ok(()) });
     if !matches!(&statement, Statement::Statement(it) if matches!(**it, ast::Statement::Query(_))) {

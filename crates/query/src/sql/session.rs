@@ -27,7 +27,7 @@ use granary_auth::{Action, Resource};
 use granary_offline_store::{AsOf, OfflineTable};
 use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId, suggest};
 
-use super::limits::{PlanningMemory, check_size};
+use super::limits::PlanningMemory;
 use super::local_times::{self, InputZone};
 use super::rewrite::{self, nan_texts, time_travel, with_names};
 use super::tables::open_tables::{QueryTables, Scannable};
@@ -140,10 +140,9 @@ impl Session {
 
     async fn plan(&self, sql: &str) -> Result<DataFrame, Error> {
         let _memory = self.planning.reserve(sql, &self.context.runtime_env().memory_pool)?;
-        check_size(sql)?;
+        let mut statement = statements::parse(sql)?;
         self.tables.prepare_for(sql);
         let mut state = self.context.state();
-        let mut statement = statements::parse(sql)?;
         time_travel::resolve(&state, &mut statement)?;
         let views = rewrite::views::expand(self.access().visible(), &mut statement)?;
         workarounds::repair_statement(&mut statement)?;

@@ -5,16 +5,15 @@ use datafusion::execution::session_state::SessionState;
 use datafusion::logical_expr::LogicalPlan;
 use datafusion::prelude::SQLOptions;
 use datafusion::sql::parser::{DFParserBuilder, Statement};
-use datafusion::sql::sqlparser::parser::ParserError;
 use futures::future::BoxFuture;
 
 use super::Dialect;
 use super::bounded_parsing::parse_bounded;
-use super::parser_dialect::tokenize;
+use super::limits::checked_tokens;
 use super::rewrite::{self, column_case, constant_rows, describe, duplicate_columns, event_functions, time_travel};
 
 pub(super) fn parse(sql: &str) -> Result<Statement> {
-    let mut statements = parse_bounded(tokenize(sql).map_err(ParserError::from)?, |tokens, dialect| {
+    let mut statements = parse_bounded(checked_tokens(sql)?, |tokens, dialect| {
         DFParserBuilder::new(time_travel::to_arguments(tokens, dialect)?)
             .with_dialect(dialect)
             .build()?

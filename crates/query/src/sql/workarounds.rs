@@ -74,7 +74,7 @@ mod sorted_functions;
 mod string_views;
 mod sums_beside_distinct;
 mod union_names;
-mod unique_keys;
+pub(crate) mod unique_keys;
 mod unnested_keys;
 pub(crate) mod unsigned_results;
 pub(crate) mod using_joins;
@@ -127,7 +127,6 @@ pub(crate) fn build_state(builder: SessionStateBuilder, limits: &ValueLimits) ->
     optimizations::switch_off(state.config_mut().options_mut());
     file_statistics::distrust(state.config_mut().options_mut());
     state.register_relation_planner(Arc::new(CheckTableArguments))?;
-    state.register_relation_planner(Arc::new(unique_keys::ForgetUniqueKeys))?;
     aggregates::register(&mut state)?;
     moments::register(&mut state)?;
     percentiles::register(&mut state)?;

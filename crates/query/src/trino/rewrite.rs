@@ -20,7 +20,7 @@ use datafusion::sql::sqlparser::tokenizer::TokenWithSpan;
 use super::functions::dates::TIMESTAMP_LITERAL;
 use super::functions::strings::SUBSTR;
 use crate::sql::bounded_parsing::parse_bounded;
-use crate::sql::parser_dialect::tokenize;
+use crate::sql::limits::checked_tokens;
 use crate::sql::rewrite::ast::{call, null, number};
 use crate::sql::rewrite::time_travel;
 use crate::sql::rewrite::visitor::{Rewriter, rewrite_statement};
@@ -49,7 +49,7 @@ pub(crate) struct Translation {
 /// # Errors
 /// When the text is not exactly one valid statement, or has too many tables.
 pub(crate) fn rewrite(sql: &str) -> Result<Translation> {
-    let tokens = tokens::rewrite(tokenize(sql).map_err(|error| DataFusionError::Plan(error.to_string()))?);
+    let tokens = tokens::rewrite(checked_tokens(sql)?);
     let tokens = parse_bounded(tokens, time_travel::to_arguments)?;
     let labels = ColumnLabels::of(&parse(tokens.clone())?);
     let mut statement = parse(tokens.into_iter().map(tokens::to_lower_case).collect())?;

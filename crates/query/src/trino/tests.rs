@@ -687,6 +687,7 @@ async fn concat_with_many_arguments_must_not_overflow_the_stack() {
 async fn chains_of_operators_must_be_limited() {
     for chain in ["=1", "<1", "::int", "[1]", " is null"] {
         let refused = one_row(&format!("SELECT 1{}", chain.repeat(6_000))).await.expect_err("too deep");
-        assert!(refused.to_string().contains("at most 5000 operators"), "{chain}: {refused}");
+        let refused = granary_types::Error::from(refused);
+        assert!(refused.message.starts_with("a statement has at most 5000 operators"), "{chain}: {refused}");
     }
 }

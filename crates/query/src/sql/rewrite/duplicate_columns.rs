@@ -29,9 +29,10 @@ use super::ast::{call, first_argument, folded};
 use super::relation::{OutputColumn, OutputColumns, Relation};
 use super::visitor::{Rewriter, rewrite_expression, rewrite_statement};
 use super::wide_selects::{WIDE, to_pipe};
-use crate::sql::Dialect;
 use crate::sql::tables::file_columns::is_hidden;
+use crate::sql::value_limits::long_calls::check_cancelled;
 use crate::sql::workarounds::using_joins::{self, MergedColumns, Scopes};
+use crate::sql::{Dialect, schema_limits};
 use crate::trino::{CASTABLE, NAMED_CAST};
 
 /// The names of the columns of each table in a statement.
@@ -61,7 +62,8 @@ pub(crate) type ColumnNames = Vec<Option<String>>;
 /// are not known.
 ///
 /// # Errors
-/// When a name is used that several columns of a subquery have, or a join with `USING` is invalid.
+/// When a name is used that several columns of a subquery have, a join with `USING` is invalid, or the statement exceeds the
+/// [`schema_limits`].
 pub(crate) fn make_unique(
     statement: &mut Statement,
     tables: &TableColumns,
@@ -73,7 +75,8 @@ pub(crate) fn make_unique(
         outputs: HashMap::new(),
         inputs: HashMap::new(),
         order_columns: HashMap::new(),
-        invalid_join: None,
+        error: None,
+        read_columns: 0,
         queries: Vec::new(),
         references: Vec::new(),
         ambiguous: None,
@@ -82,7 +85,7 @@ pub(crate) fn make_unique(
         has_equal_names_by_casts: false,
     };
     let _ = rewrite_statement(statement, &mut names);
-    if let Some(error) = names.invalid_join {
+    if let Some(error) = names.error {
         return Err(error);
     }
     if names.has_equal_names_by_casts {
@@ -139,8 +142,10 @@ struct UniqueNames<'a> {
     inputs: HashMap<usize, Vec<Relation>>,
     /// The columns of joins with `USING` that `ORDER BY` can name, by the address of their SELECT.
     order_columns: HashMap<usize, MergedColumns>,
-    /// What is wrong with a join with `USING`.
-    invalid_join: Option<DataFusionError>,
+    /// The first error, which ends the rewrite at the next table.
+    error: Option<DataFusionError>,
+    /// The columns of all tables and subqueries so far, as far as they are known.
+    read_columns: usize,
     /// The `WITH` tables of the enclosing queries, the innermost query last.
     queries: Vec<Vec<WithTable>>,
     /// The column references of the enclosing SELECTs and queries, the innermost last.
@@ -285,9 +290,13 @@ impl Rewriter for UniqueNames<'_> {
     }
 
     fn leave_select(&mut self, select: &mut Select) {
+        self.error = self.error.take().or_else(|| schema_limits::check_select(select).and(check_cancelled()).err());
+        if self.error.is_some() {
+            return;
+        }
         match using_joins::resolve(select, self.dialect, self) {
             Ok(merged) => self.order_columns.extend(merged.map(|merged| (address(select), merged))),
-            Err(error) => _ = self.invalid_join.get_or_insert(error),
+            Err(error) => self.error = Some(error),
         }
         let mut relations = Vec::new();
         for table in &select.from {
@@ -301,7 +310,13 @@ impl Rewriter for UniqueNames<'_> {
         self.inputs.insert(address(select), relations);
     }
 
+    fn enter_table(&mut self) -> ControlFlow<()> {
+        if self.error.is_some() { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
+    }
+
     fn leave_table(&mut self, table: &mut TableFactor) {
+        self.read_columns += self.relation(table).outputs.map_or(0, |outputs| outputs.len());
+        self.error = self.error.take().or_else(|| schema_limits::check_read_columns(self.read_columns).err());
         if let Some(select) = using_joins::aliased_join_to_subquery(table) {
             self.enter_select(select);
             self.leave_select(select);
@@ -509,8 +524,8 @@ fn forget(relations: &mut [Relation]) {
 
 /// Gives the items of a SELECT unique names, and returns its output columns.
 fn unique_items(select: &mut Select, relations: &[Relation], dialect: Dialect) -> OutputColumns {
-    let (taken, explicit) = (HashSet::new(), HashSet::new());
-    let mut items = Items { dialect, taken, explicit, outputs: Some(Vec::new()), starred: HashSet::new() };
+    let (taken, explicit, repeats) = (HashSet::new(), HashSet::new(), HashMap::new());
+    let mut items = Items { dialect, taken, explicit, repeats, outputs: Some(Vec::new()), starred: HashSet::new() };
     for item in std::mem::take(&mut select.projection) {
         items.add(item, relations, &mut select.projection);
     }
@@ -524,6 +539,8 @@ struct Items {
     taken: HashSet<String>,
     /// Those of them that are not from a `*`.
     explicit: HashSet<String>,
+    /// For each name that several items have, the number in the alias of the last item.
+    repeats: HashMap<String, usize>,
     outputs: Option<Vec<OutputColumn>>,
     /// The indexes of relations whose columns were already added by a `*`.
     starred: HashSet<usize>,
@@ -604,13 +621,13 @@ impl Items {
                 None => SelectItem::UnnamedExpr(expr),
             };
         }
-        let mut count = 1;
+        let count = self.repeats.entry(key.clone()).or_default();
         let internal_name = loop {
+            *count += 1;
             let name = format!("{key}:{count}");
             if self.taken.insert(name.clone()) {
                 break name;
             }
-            count += 1;
         };
         // Trino numbers the columns that have no name.
         let shown = name.or_else(|| (self.dialect == Dialect::Native).then(|| expr.to_string()));

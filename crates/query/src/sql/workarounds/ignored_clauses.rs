@@ -43,6 +43,8 @@ impl Rewriter for Clauses {
         self.refuse(has_limit_by, "LIMIT ... BY", "use row_number()");
         self.refuse(query.for_clause.is_some(), "FOR JSON or FOR XML", "leave it out");
         self.refuse(query.settings.is_some(), "SETTINGS", "leave it out");
+        // The steps of a pipe are no queries or tables, so neither the other workarounds nor the limits would see them.
+        self.refuse(!query.pipe_operators.is_empty(), "the operator |>", "use subqueries or WITH");
     }
 
     fn enter_select(&mut self, select: &mut Select) {

@@ -3,28 +3,20 @@
 //! DataFusion 55 notes that the keys of `GROUP BY` are unique, and still believes so after a join, `UNNEST` or `ROLLUP` has repeated
 //! them. It then leaves out a `DISTINCT`, adds keys to a later `GROUP BY`, and gives a window a frame without the ties of a row.
 
-use std::cell::Cell;
 use std::sync::Arc;
 
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{DFSchema, FunctionalDependencies, Result};
-use datafusion::logical_expr::planner::{PlannedRelation, RelationPlanner, RelationPlannerContext, RelationPlanning};
 use datafusion::logical_expr::{Aggregate, Distinct, Expr, LogicalPlan};
 use datafusion::optimizer::{OptimizerConfig, OptimizerRule};
-use datafusion::sql::sqlparser::ast::TableFactor;
 
 /// The optimizer rules that rely on unique columns.
 const RULES: [&str; 4] =
     ["replace_distinct_aggregate", "eliminate_join", "eliminate_duplicated_expr", "optimize_projections"];
 
-thread_local! {
-    /// Whether [`ForgetUniqueKeys`] is passing a relation on to DataFusion, which offers it to all planners again.
-    static IS_PASSING_ON: Cell<bool> = const { Cell::new(false) };
-}
-
-/// Both a planner for the tables and subqueries after `FROM`, and an optimizer rule.
+/// The optimizer rule.
 #[derive(Debug)]
-pub(super) struct ForgetUniqueKeys;
+struct ForgetUniqueKeys;
 
 /// Puts the rule before each rule that it protects, because the other rules derive the unique columns again.
 pub(super) fn insert_rules(rules: &mut Vec<Arc<dyn OptimizerRule + Send + Sync>>) {
@@ -34,20 +26,9 @@ pub(super) fn insert_rules(rules: &mut Vec<Arc<dyn OptimizerRule + Send + Sync>>
     }
 }
 
-impl RelationPlanner for ForgetUniqueKeys {
-    fn plan_relation(&self, table: TableFactor, context: &mut dyn RelationPlannerContext) -> Result<RelationPlanning> {
-        if IS_PASSING_ON.replace(false) {
-            return Ok(RelationPlanning::Original(Box::new(table)));
-        }
-        IS_PASSING_ON.set(true);
-        let plan = context.plan(table);
-        IS_PASSING_ON.set(false);
-        let plan = match plan? {
-            plan if plan.schema().functional_dependencies().is_empty() => plan,
-            plan => plan.transform_up(forget)?.data,
-        };
-        Ok(RelationPlanning::Planned(Box::new(PlannedRelation::new(plan, None))))
-    }
+/// Hides the unique columns of a table or subquery after `FROM`.
+pub(crate) fn forget_in(plan: LogicalPlan) -> Result<LogicalPlan> {
+    if plan.schema().functional_dependencies().is_empty() { Ok(plan) } else { Ok(plan.transform_up(forget)?.data) }
 }
 
 impl OptimizerRule for ForgetUniqueKeys {
