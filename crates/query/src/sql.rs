@@ -18,6 +18,7 @@
 //! * `error_messages` and `type_names` translate DataFusion's errors and types to words that SQL users know.
 
 pub(crate) mod bounded_parsing;
+mod cancellable_frames;
 mod cancellable_planning;
 pub(crate) mod cancellation;
 mod engine;

@@ -5,7 +5,8 @@
 //! query was cancelled, and from time to time it yields to other tasks. A join whose condition is false for all pairs
 //! returns no batch, so its condition is wrapped, too. DataFusion evaluates it for some thousand pairs at a time.
 //!
-//! A single step of an operator cannot be cancelled, for example sorting a run or building a hash table.
+//! A single step of an operator cannot be cancelled, for example sorting a run or building a hash table. A step of a window can take
+//! far longer, so other threads take over the other tasks meanwhile, and its [functions](super::cancellable_frames) check for the cancellation.
 //!
 //! The wrapper sees every batch, so it also runs the [`InputCheck`] of the operator above it, and the [`ResultCheck`] of
 //! the operator that it wraps.
@@ -38,10 +39,11 @@ use futures::Stream;
 use granary_runtime::Runtime;
 use tokio::time::Instant;
 
+use super::cancellable_frames::uses_frames;
 use super::value_limits::aggregates::ResultCheck;
 use super::value_limits::budget::ValueLimits;
-use super::value_limits::long_calls::{IS_CANCELLED, fail_if_cancelled};
-use super::value_limits::operators::InputCheck;
+use super::value_limits::long_calls::{self, IS_CANCELLED, fail_if_cancelled};
+use super::value_limits::operators::{InputCheck, check_null_rows};
 use super::workarounds::nested_loop_spills;
 
 /// A query yields after it has computed for this long.
@@ -83,6 +85,7 @@ impl PhysicalOptimizerRule for CancellationRule {
         let wrap = |plan| {
             let input = self.with_cancellable_filter(plan)?;
             let batch_rows = config.execution.batch_size.get();
+            check_null_rows(&input, &self.limits, batch_rows)?;
             let checks = InputCheck::for_inputs(&input, &self.limits, batch_rows, &self.pool);
             for (child, check) in input.children().into_iter().zip(checks) {
                 if let Some(child) = child.downcast_ref::<CancellableExec>() {
@@ -209,6 +212,7 @@ impl ExecutionPlan for CancellableExec {
         let yielded_at = self.runtime.instant();
         Ok(Box::pin(CancellableStream {
             inner,
+            has_long_steps: uses_frames(&self.input),
             remaining: None,
             partition,
             check: Arc::clone(&self.check),
@@ -223,6 +227,7 @@ impl ExecutionPlan for CancellableExec {
 
 struct CancellableStream {
     inner: SendableRecordBatchStream,
+    has_long_steps: bool,
     /// The rows of the last batch that the operator above has not got yet.
     remaining: Option<RecordBatch>,
     partition: usize,
@@ -263,8 +268,9 @@ impl Stream for CancellableStream {
         if let Some(batch) = self.remaining.take() {
             return Poll::Ready(Some(self.checked_input(batch)));
         }
-        let is_cancelled = Arc::clone(&self.cancellation.0);
-        let polled = IS_CANCELLED.sync_scope(is_cancelled, || self.inner.as_mut().poll_next(context));
+        let (is_cancelled, has_long_steps) = (Arc::clone(&self.cancellation.0), self.has_long_steps);
+        let poll = || IS_CANCELLED.sync_scope(is_cancelled, || self.inner.as_mut().poll_next(context));
+        let polled = if has_long_steps { long_calls::block(poll) } else { poll() };
         self.has_yielded = polled.is_pending();
         let Poll::Ready(Some(Ok(batch))) = polled else { return polled };
         self.result_check.as_ref().map_or(Ok(()), |check| check.check(&batch))?;

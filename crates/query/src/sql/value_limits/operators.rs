@@ -18,12 +18,20 @@ use parking_lot::Mutex;
 
 use super::budget::{Account, ValueLimits};
 use super::hash_joins::MatchCheck;
-use super::sizes::{SMALL_BYTES, STORED_BYTES_MAX, can_be_large, element_count, largest_above, row_bytes, total_bytes};
+use super::sizes::{
+    SMALL_BYTES, STORED_BYTES_MAX, can_be_large, element_count, fixed_bytes, largest_above, row_bytes, total_bytes,
+};
 
 /// So few copies of the keys and arguments of aggregates are not checked.
 const UNCHECKED_COPIES: usize = 4;
 /// An aggregate with more grouping sets gets smaller batches, so that it asks the memory pool in time.
 const SETS_FOR_FULL_BATCHES: usize = 16;
+
+/// Refuses an operator whose batches are too large even if they have only nulls, such as those with which an outer join fills its rows.
+pub(crate) fn check_null_rows(plan: &Arc<dyn ExecutionPlan>, limits: &ValueLimits, batch_rows: usize) -> Result<()> {
+    let row_bytes = plan.schema().fields().iter().map(|it| fixed_bytes(it.data_type())).fold(0, usize::saturating_add);
+    limits.budget().account().check_copies("columns", row_bytes.saturating_mul(batch_rows), 1)
+}
 
 /// Refuses a batch from which an operator would make too many bytes.
 #[derive(Debug)]

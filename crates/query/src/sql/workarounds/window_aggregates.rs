@@ -25,6 +25,8 @@ use datafusion::logical_expr::{
 };
 use datafusion::optimizer::AnalyzerRule;
 
+use crate::sql::cancellable_frames::{CancellableAccumulator, CancellableFrames};
+
 /// The beginnings of the names of functions whose state is small, and does not depend on the order of rows.
 const MERGEABLE: [&str; 9] = ["sum", "avg", "var", "stddev", "covar_", "corr", "regr_", "bool_", "bit_"];
 
@@ -36,8 +38,11 @@ impl AnalyzerRule for WrapWindowAggregates {
     fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
         let wrap = |mut expr: Expr| {
             let Expr::WindowFunction(call) = &mut expr else { return Ok(Transformed::no(expr)) };
-            if let WindowFunctionDefinition::AggregateUDF(function) = &mut call.fun {
-                *function = Arc::new(AggregateUDF::from(WindowAggregate(Arc::clone(function))));
+            match &mut call.fun {
+                WindowFunctionDefinition::AggregateUDF(function) => {
+                    *function = Arc::new(AggregateUDF::from(WindowAggregate(Arc::clone(function))));
+                }
+                WindowFunctionDefinition::WindowUDF(function) => CancellableFrames::wrap(function, &call.params),
             }
             Ok(Transformed::yes(expr))
         };
@@ -53,7 +58,7 @@ impl AnalyzerRule for WrapWindowAggregates {
     }
 }
 
-/// An aggregate that cannot be reversed, and supports every frame.
+/// An aggregate that cannot be reversed, supports every frame, and can be cancelled.
 #[derive(Debug, PartialEq, Eq, Hash)]
 struct WindowAggregate(Arc<AggregateUDF>);
 
@@ -91,10 +96,16 @@ impl AggregateUDFImpl for WindowAggregate {
     }
 
     fn accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
-        self.0.accumulator(args)
+        Ok(Box::new(CancellableAccumulator(self.0.accumulator(args)?)))
     }
 
     fn create_sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
+        Ok(Box::new(CancellableAccumulator(self.sliding_accumulator(args)?)))
+    }
+}
+
+impl WindowAggregate {
+    fn sliding_accumulator(&self, args: AccumulatorArgs) -> Result<Box<dyn Accumulator>> {
         let is_exact = !args.return_field.data_type().is_floating();
         let has_doubles = matches!(args.expr_fields, [field] if *field.data_type() == DataType::Float64);
         match self.name() {
@@ -343,5 +354,30 @@ impl Accumulator for MovingSum {
 
     fn size(&self) -> usize {
         size_of_val(self) + size_of_val(self.older.as_slice()) + size_of_val(self.rows.as_slice())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use datafusion::prelude::{SessionConfig, SessionContext};
+
+    use super::*;
+    use crate::sql::Cancellation;
+
+    #[tokio::test]
+    async fn a_function_of_a_frame_stops_a_cancelled_query() {
+        // With one partition, the window runs in the task of the test.
+        let context = SessionContext::new_with_config(SessionConfig::new().with_target_partitions(1));
+        context.add_analyzer_rule(Arc::new(WrapWindowAggregates));
+        let cancelled = Cancellation::default();
+        cancelled.cancel();
+        for (call, start) in
+            [("median(value)", "1"), ("median(value)", "UNBOUNDED"), ("last_value(value) IGNORE NULLS", "1")]
+        {
+            let sql = format!("SELECT {call} OVER (ORDER BY value ROWS {start} PRECEDING) FROM range(3)");
+            let run = async || context.sql(&sql).await?.collect().await;
+            assert!(run().await.is_ok());
+            assert!(cancelled.scope(run()).await.expect_err("cancelled").to_string().contains("cancelled"), "{call}");
+        }
     }
 }
