@@ -68,6 +68,8 @@ TOO_LARGE = [
     "SELECT * FROM range(length(repeat('x', 500000000)))",
     "SELECT * FROM users FOR VERSION AS OF length(repeat('x', 500000000))",
     "SELECT arrow_cast(NULL, 'FixedSizeBinary(500000000)')",
+    "SELECT " + ", ".join(f"arrow_cast(NULL, 'FixedSizeBinary(65000)') AS c{n}" for n in range(10)),
+    f"SELECT * FROM ({' UNION ALL '.join(['SELECT id::text AS s FROM users'] * 40)}) WHERE s > {LARGE}",
 ]
 
 

@@ -17,6 +17,7 @@
 //! * [`comparison_check`] refuses comparisons of texts with numbers or dates, and of structs.
 //! * [`constant_rows`] replaces large `VALUES` lists by tables in memory.
 //! * [`event_time_order`] sorts the texts of event times as instants.
+//! * [`inlined_size`] bounds the copies that the optimizer makes of conditions.
 //! * [`nan_texts`] casts the text `NaN` to null, in a load.
 //!
 //! Rewrites that only Trino's dialect needs are in [`crate::trino`], and those that repair wrong answers in
@@ -39,6 +40,7 @@ pub(crate) mod event_functions;
 pub(crate) mod event_time_order;
 pub(crate) mod expanded_size;
 pub(crate) mod expressions;
+pub(crate) mod inlined_size;
 mod interval_literals;
 pub(crate) mod nan_texts;
 pub(crate) mod relation;

@@ -32,6 +32,8 @@ const EQUAL_WILDCARDS_MAX: usize = 4;
 const TYPE_DEPTH_MAX: usize = 60;
 /// The most fields and elements in one type, on all its levels.
 const TYPE_FIELDS_MAX: usize = 10_000;
+/// A name or a time zone counts as one more field for each so many bytes.
+const NAME_BYTES: usize = 64;
 /// Arrow parses the text of a type by recursion. Parentheses are counted, and not levels, so that those in quoted names cannot
 /// hide a level.
 const TYPE_PARENTHESES_MAX: usize = 100;
@@ -105,19 +107,24 @@ pub(super) fn check_types(schema: &DFSchema) -> Result<()> {
 fn check_type(kind: &DataType) -> Result<usize> {
     let (mut open, mut count) = (vec![(kind, 0)], 0);
     while let Some((kind, depth)) = open.pop() {
-        let before = open.len();
-        match kind {
-            DataType::Struct(fields) => open.extend(fields.iter().map(|field| (field.data_type(), depth + 1))),
+        let fields = match kind {
+            DataType::Struct(fields) => &fields[..],
             DataType::List(item)
             | DataType::LargeList(item)
             | DataType::ListView(item)
             | DataType::LargeListView(item)
             | DataType::FixedSizeList(item, _)
-            | DataType::Map(item, _) => open.push((item.data_type(), depth + 1)),
-            // Other nested types come only from a text, whose length is limited.
-            _ => {}
-        }
-        count += open.len() - before;
+            | DataType::Map(item, _) => std::slice::from_ref(item),
+            _ => &[],
+        };
+        open.extend(fields.iter().map(|field| (field.data_type(), depth + 1)));
+        count += fields.iter().map(|field| 1 + field.name().len() / NAME_BYTES).sum::<usize>();
+        count += match kind {
+            DataType::Timestamp(_, Some(zone)) => zone.len() / NAME_BYTES,
+            // These come only from a text.
+            DataType::Union(..) | DataType::Dictionary(..) | DataType::RunEndEncoded(..) => kind.size() / NAME_BYTES,
+            _ => 0,
+        };
         if depth > TYPE_DEPTH_MAX {
             return plan_err!("a type has at most {TYPE_DEPTH_MAX} levels of arrays, maps and structs");
         }
@@ -255,6 +262,8 @@ mod tests {
         assert_limit(|count| typed(format!("named_struct({})", named(count, ","))), 10, too_many).await;
         assert_limit(|count| typed(format!("{{{}}}", named(count, ":"))), 10, too_many).await;
         assert_limit(|count| typed(format!("arrays_zip({})", list("[s]", count))), 9, too_many).await;
+        let long_name = |length| typed(format!("({}, {{'{}': 1}})", list("s", 9), "a".repeat(length)));
+        assert_limit(long_name, 999 * NAME_BYTES - 1, too_many).await;
         assert_limit(|count| format!("SELECT CAST(NULL AS int{})", "[]".repeat(count)), 60, "at most 60 levels").await;
     }
 

@@ -14,7 +14,7 @@ use datafusion::optimizer::{Analyzer, AnalyzerRule, ApplyOrder, Optimizer, Optim
 use datafusion::physical_optimizer::optimizer::PhysicalOptimizer;
 use datafusion::sql::parser::Statement;
 
-use super::rewrite::expanded_size::LimitConditions;
+use super::rewrite::inlined_size::LimitConditions;
 use super::rewrite::visitor::rewrite_statement;
 use super::value_limits::budget::ValueLimits;
 use super::value_limits::rules::{CheckTableArguments, LimitValues};

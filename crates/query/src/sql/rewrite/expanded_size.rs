@@ -1,17 +1,14 @@
 //! Refuses a statement whose plan would be far larger than its text.
 //!
-//! DataFusion copies parts of a statement while it plans: a query of `WITH` for each use, some operands for each of their comparisons,
-//! and the definition of a column into each filter on that column. Planning takes no memory from the pool and stops only between steps, so
-//! the size is estimated first, in parts: expressions and tables.
+//! DataFusion copies parts of a statement while it plans: a query of `WITH` for each use, and some operands for each of their
+//! comparisons. Planning takes no memory from the pool and stops only between steps, so the size is estimated first, in parts: expressions
+//! and tables. [`super::inlined_size`] does the same for the copies that the optimizer makes.
 
 use std::collections::HashMap;
 
-use datafusion::common::config::ConfigOptions;
 use datafusion::common::plan_err;
-use datafusion::common::tree_node::{TreeNode, TreeNodeRecursion, TreeNodeVisitor};
 use datafusion::error::Result;
-use datafusion::logical_expr::{Aggregate, Expr as Planned, LogicalPlan, Projection};
-use datafusion::optimizer::AnalyzerRule;
+use datafusion::logical_expr::Expr as Planned;
 use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, GroupByExpr, ObjectNamePart, Query, Select, TableFactor};
 
@@ -22,6 +19,8 @@ use crate::trino::functions::try_function::TRY;
 /// A plan may have this many parts, and [`COPIES_MAX`] more for each part of the statement.
 const PARTS_MIN: usize = 100_000;
 const COPIES_MAX: usize = 16;
+/// The memory of a part. A long constant counts as several parts.
+pub(super) const PART_BYTES: usize = 128;
 /// A query counts as so many parts, because the optimizer works far longer on a query than on an expression.
 const QUERY_PARTS: usize = 10;
 /// The most copies of the left operand of `BETWEEN`, `ANY`, `ALL`, or `IN` with a subquery.
@@ -50,22 +49,7 @@ pub(super) fn check_statement(statement: &mut Statement) -> Result<()> {
     check(largest, written)
 }
 
-/// Checks the conditions of a plan, after the workarounds have made their copies, and before the conditions are pushed down.
-#[derive(Debug)]
-pub(crate) struct LimitConditions;
-
-impl AnalyzerRule for LimitConditions {
-    fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
-        let ConditionSize { inlined, written, .. } = ConditionSize::of(&plan)?;
-        check(inlined, written).map(|()| plan)
-    }
-
-    fn name(&self) -> &'static str {
-        "limit_conditions"
-    }
-}
-
-fn check(parts: usize, written: usize) -> Result<()> {
+pub(super) fn check(parts: usize, written: usize) -> Result<()> {
     let parts_max = PARTS_MIN + COPIES_MAX * written;
     if parts <= parts_max {
         return Ok(());
@@ -141,7 +125,9 @@ impl Rewriter for StatementSize {
 
     fn leave_expression(&mut self, expression: &mut Expr) {
         let children = self.open.pop().unwrap_or_default();
-        self.add(Copying::of(expression).size(&children));
+        let of_text = if let Expr::Value(value) = expression { value.to_string().len() / PART_BYTES } else { 0 };
+        self.written += of_text;
+        self.add(Copying::of(expression).size(&children) + of_text);
     }
 
     fn leave_table(&mut self, table: &mut TableFactor) {
@@ -168,7 +154,7 @@ fn count_grouping_sets(group_by: &GroupByExpr) -> usize {
 }
 
 /// Which children of an expression DataFusion or a workaround may copy, or work through several times.
-enum Copying {
+pub(super) enum Copying {
     None,
     /// The first child, so many times in all.
     First(usize),
@@ -204,7 +190,7 @@ impl Copying {
     }
 
     /// Only DataFusion's own copies, because the workarounds have run.
-    fn of_planned(expression: &Planned) -> Self {
+    pub(super) fn of_planned(expression: &Planned) -> Self {
         match expression {
             Planned::Between(_) => Self::First(2),
             Planned::InList(list) if list.list.len() <= SHORT_LIST_MAX => Self::First(list.list.len()),
@@ -223,7 +209,7 @@ impl Copying {
     }
 
     /// The size of the expression, from the sizes of its children.
-    fn size(&self, children: &[usize]) -> usize {
+    pub(super) fn size(&self, children: &[usize]) -> usize {
         let copies = |index: usize| match self {
             Self::First(copies) if index == 0 => *copies,
             Self::All => 2,
@@ -236,115 +222,12 @@ impl Copying {
     }
 }
 
-/// The sizes of the definitions of computed columns, by their names.
-type Definitions = HashMap<String, usize>;
-
-/// The size of the conditions of a plan, when they are pushed down to the tables, and have the definitions in place of the columns.
-#[derive(Default)]
-struct ConditionSize {
-    /// For each node that is being visited, the columns of its visited inputs.
-    inputs: Vec<Definitions>,
-    inlined: usize,
-    /// The size of the conditions and the definitions, each counted once.
-    written: usize,
-}
-
-impl ConditionSize {
-    fn of(plan: &LogicalPlan) -> Result<Self> {
-        let mut size = Self::default();
-        plan.visit_with_subqueries(&mut size)?;
-        Ok(size)
-    }
-
-    /// Returns the size of an expression with the definitions of its columns.
-    fn measure(&mut self, expression: &Planned, columns: &Definitions) -> Result<usize> {
-        expression.apply(|_| {
-            self.written += 1;
-            Ok(TreeNodeRecursion::Continue)
-        })?;
-        InlinedSize::of(expression, columns)
-    }
-}
-
-impl TreeNodeVisitor<'_> for ConditionSize {
-    type Node = LogicalPlan;
-
-    fn f_down(&mut self, _: &LogicalPlan) -> Result<TreeNodeRecursion> {
-        self.inputs.push(Definitions::new());
-        Ok(TreeNodeRecursion::Continue)
-    }
-
-    fn f_up(&mut self, node: &LogicalPlan) -> Result<TreeNodeRecursion> {
-        let mut columns = self.inputs.pop().unwrap_or_default();
-        let condition = match node {
-            LogicalPlan::Filter(filter) => Some(&filter.predicate),
-            LogicalPlan::Join(join) => join.filter.as_ref(),
-            _ => None,
-        };
-        if let Some(condition) = condition {
-            self.inlined = self.measure(condition, &columns)?.saturating_add(self.inlined);
-        }
-        // The keys of an aggregate are its first columns.
-        if let LogicalPlan::Projection(Projection { expr, schema, .. })
-        | LogicalPlan::Aggregate(Aggregate { group_expr: expr, schema, .. }) = node
-        {
-            let input = std::mem::take(&mut columns);
-            for (expression, field) in expr.iter().zip(schema.fields()) {
-                if let size @ 2.. = self.measure(expression, &input)? {
-                    raise(&mut columns, field.name().clone(), size);
-                }
-            }
-        }
-        if let Some(of_parent) = self.inputs.last_mut() {
-            columns.into_iter().for_each(|(name, size)| raise(of_parent, name, size));
-        }
-        Ok(TreeNodeRecursion::Continue)
-    }
-}
-
-/// The size of an expression that has the definitions in place of its columns.
-struct InlinedSize<'a> {
-    columns: &'a Definitions,
-    /// The sizes of the visited children of each expression that is being visited, after a list for the result.
-    open: Vec<Vec<usize>>,
-}
-
-impl InlinedSize<'_> {
-    fn of(expression: &Planned, columns: &Definitions) -> Result<usize> {
-        let mut size = InlinedSize { columns, open: vec![Vec::new()] };
-        expression.visit(&mut size)?;
-        Ok(size.open[0][0])
-    }
-}
-
-impl TreeNodeVisitor<'_> for InlinedSize<'_> {
-    type Node = Planned;
-
-    fn f_down(&mut self, _: &Planned) -> Result<TreeNodeRecursion> {
-        self.open.push(Vec::new());
-        Ok(TreeNodeRecursion::Continue)
-    }
-
-    fn f_up(&mut self, expression: &Planned) -> Result<TreeNodeRecursion> {
-        let children = self.open.pop().unwrap_or_default();
-        let size = match expression {
-            Planned::Column(column) => self.columns.get(&column.name).copied().unwrap_or(1),
-            Planned::Alias(_) => children[0],
-            _ => Copying::of_planned(expression).size(&children),
-        };
-        self.open.last_mut().expect("there is a list for the result").push(size);
-        Ok(TreeNodeRecursion::Continue)
-    }
-}
-
-fn raise(sizes: &mut HashMap<String, usize>, name: String, size: usize) {
+pub(super) fn raise(sizes: &mut HashMap<String, usize>, name: String, size: usize) {
     sizes.entry(name).and_modify(|known| *known = size.max(*known)).or_insert(size);
 }
 
 #[cfg(test)]
 mod tests {
-    use datafusion::prelude::SessionContext;
-
     use super::*;
     use crate::sql::statements::parse;
 
@@ -355,6 +238,7 @@ mod tests {
             ("SELECT a + 1 > 2", 6, 19, 1),
             ("SELECT a + 1 BETWEEN 1 AND 2", 7, 25, 1),
             ("SELECT a + 1 IN (1, 2, 3)", 8, 23, 1),
+            (&format!("SELECT '{}'", "a".repeat(1_280)), 12, 21, 1),
             ("SELECT (SELECT 1)", 4, 33, 1),
             ("SELECT Coalesce(a + 1, a + 2)", 8, 20, 1),
             ("SELECT TRY(a + 1)", 5, 17, 1),
@@ -385,15 +269,5 @@ mod tests {
         assert!(is_allowed(format!("{} UNION {}", select(128), select(128))));
         assert!(is_allowed(format!("{}, ({})", select(127), select(128))));
         assert!(!is_allowed(select(129)));
-    }
-
-    #[tokio::test]
-    async fn a_condition_counts_with_the_definitions_of_its_columns() {
-        let computed = "SELECT coalesce(x, 0) AS x, y FROM (SELECT x + x AS x, y FROM (VALUES (1, 2)) AS t (x, y))";
-        for (condition, parts) in [("y > 0", 3), ("x > 0", 10)] {
-            let sql = format!("SELECT * FROM ({computed} UNION ALL {computed}) WHERE {condition}");
-            let plan = SessionContext::new().state().create_logical_plan(&sql).await.expect("a plan");
-            assert_eq!(ConditionSize::of(&plan).expect("a size").inlined, parts, "{condition}");
-        }
     }
 }

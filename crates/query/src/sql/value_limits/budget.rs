@@ -157,6 +157,11 @@ impl Account {
         self.budget.check("the copies of a value are", function, bytes, self.budget.limits.memory_bytes)
     }
 
+    /// Checks the size of the copies of conditions in a plan. The optimizer holds several versions of the plan.
+    pub(super) fn check_plan(&self, bytes: usize) -> Result<()> {
+        self.budget.check("the copies of a condition are", "plan", bytes, self.budget.limits.memory_bytes / 4)
+    }
+
     /// The error of a row with too many steps. A retry cannot help, so this is an invalid argument.
     pub(super) fn refuse_steps(&self, message: String) -> DataFusionError {
         self.budget.steps_refusal.get_or_init(|| message.clone());

@@ -17,6 +17,8 @@ pub(super) const STEPS_MAX: usize = 100_000_000;
 const EDIT_STEPS: usize = 25;
 /// The steps that compile one byte of a pattern.
 const COMPILE_STEPS: usize = 1_000;
+/// The steps that compile a class of many characters, if the pattern ignores case.
+const WIDE_CLASS_STEPS: usize = 1_000_000;
 /// A search for a constant up to this size counts as linear.
 const SHORT_PATTERN_BYTES: usize = 64;
 
@@ -68,7 +70,18 @@ impl Cost {
             _ => Ok(ArrayRef::clone(argument)),
         };
         let (left, right) = (unpack(&arguments[0])?, unpack(&arguments[1])?);
-        Ok((0..rows).map(|row| self.steps_of_row(&left, &right, row)).collect())
+        let steps = |row| {
+            let (search, compile) = (self.steps_of_row(&left, &right, row), self.steps_of_classes(&right, row));
+            // A constant pattern is compiled once, but is refused as the pattern of a column would be.
+            let all = search.saturating_add(compile);
+            if row > 0 && right.len() == 1 && all <= STEPS_MAX { search } else { all }
+        };
+        Ok((0..rows).map(steps).collect())
+    }
+
+    fn steps_of_classes(self, patterns: &ArrayRef, row: usize) -> usize {
+        let pattern = text(patterns, row).filter(|_| matches!(self, Self::FirstMatch | Self::AllMatches));
+        pattern.map_or(0, wide_classes) * WIDE_CLASS_STEPS
     }
 
     fn steps_of_row(self, left: &ArrayRef, right: &ArrayRef, row: usize) -> usize {
@@ -111,8 +124,52 @@ fn expanded_size(pattern: &str) -> usize {
     size.saturating_mul(factor)
 }
 
+/// At least the number of the classes in a regular expression that may have many characters beyond ASCII.
+fn wide_classes(pattern: &str) -> usize {
+    let (mut count, mut letters, mut open_brackets) = (0, pattern.chars().peekable(), 0_usize);
+    while let Some(letter) = letters.next() {
+        let is_wide = match letter {
+            '\\' => letters.next().is_some_and(|it| "pP".contains(it) || (open_brackets > 0 && "wWSD".contains(it))),
+            '-' => open_brackets > 0 && letters.peek().is_some_and(|end| *end == '\\' || !end.is_ascii()),
+            // In `[]a]` and `[^]a]`, the first bracket closes nothing.
+            '[' => {
+                open_brackets += 1;
+                letters.next_if_eq(&'^');
+                letters.next_if_eq(&']');
+                false
+            }
+            _ => {
+                open_brackets = open_brackets.saturating_sub(usize::from(letter == ']'));
+                false
+            }
+        };
+        count += usize::from(is_wide);
+    }
+    count
+}
+
 /// Whether the search for each match may read the rest of the text: the pattern has a choice and an unbounded repetition.
 fn may_rescan(pattern: &str) -> bool {
     let has_any = |parts: &[&str]| parts.iter().any(|part| pattern.contains(*part));
     has_any(&["*", "+", ",}"]) && has_any(&["|", ")?", ")*", ")+", "){"])
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use arrow::array::StringArray;
+
+    use super::*;
+
+    #[test]
+    fn a_wide_class_counts_for_each_pattern_that_is_compiled() {
+        assert_eq!([r"[a-z]+\w-\d[^,]", r"\pL[\w.]", r"[]а-я]\\p"].map(wide_classes), [0, 2, 1]);
+        let steps = |patterns: usize| {
+            let arguments =
+                [vec!["a"; 2], vec![r"\pL"; patterns]].map(|it| Arc::new(StringArray::from(it)) as ArrayRef);
+            Cost::FirstMatch.steps(&arguments, 2).expect("steps").iter().sum::<usize>() / WIDE_CLASS_STEPS
+        };
+        assert_eq!([steps(1), steps(2)], [1, 2]);
+    }
 }

@@ -25,6 +25,7 @@ use super::sizes::{SMALL_BYTES, can_be_large, fixed_bytes, scalar_bytes};
 use super::windows::LimitedAggregate;
 use crate::sql::functions::arithmetic::Arithmetic;
 use crate::sql::rewrite::expressions::with_same_name;
+use crate::sql::rewrite::inlined_size::copied_bytes;
 
 /// The largest type of a fixed size, which has room for 8,192 doubles.
 const FIXED_BYTES_MAX: usize = 64 << 10;
@@ -34,7 +35,7 @@ const LAMBDA_SMALL_BYTES: usize = 32;
 const SEPARATOR_BYTES_MAX: usize = 100;
 
 /// As an analyzer rule it wraps calls, after their types are coerced. As an optimizer rule it wraps large constants, after
-/// they are folded.
+/// they are folded, and checks the copies of conditions, before they are pushed down.
 #[derive(Debug)]
 pub(crate) struct LimitValues(pub(crate) ValueLimits);
 
@@ -65,6 +66,7 @@ impl OptimizerRule for LimitValues {
 
     fn rewrite(&self, plan: LogicalPlan, _: &dyn OptimizerConfig) -> Result<Transformed<LogicalPlan>> {
         let budget = self.0.budget();
+        budget.account().check_plan(copied_bytes(&plan)?)?;
         plan.transform_up_with_subqueries(|node| {
             if matches!(node, LogicalPlan::Values(_) | LogicalPlan::TableScan(_))
                 || !has_expression(&node, &|expr| is_large_constant(expr, SEPARATOR_BYTES_MAX))?
