@@ -233,6 +233,7 @@ pub(crate) async fn query(config: Config, runtime: Runtime) -> anyhow::Result<()
     let tokio_runtime = service_settings::query_runtime()?;
     let settings = parts.query(Some(tokio_runtime.handle().clone()));
     security.reporter.add_memory(settings.memory.clone());
+    security.reporter.add_query_threads(runtime.on_runtime(tokio_runtime.handle().clone()));
     security.reporter.add_missing_key(parts.wrapping_keys(), catalog.clone());
     let (service, handle) =
         GuardedQueryService::new(runtime.clone(), catalog.clone(), Arc::clone(&warehouse), settings, &registry)?;

@@ -19,7 +19,7 @@ The exit code is 11 if the cluster has problems.
 Example, before a node is restarted:
   granary status --seeds 127.0.0.1:7461 --can-stop 2")]
 pub(crate) struct StatusArgs {
-    /// Addresses of nodes, separated by commas [default: cluster.seeds if it is configured, otherwise the endpoint]
+    /// Addresses of nodes, separated by commas [default: cluster.seeds if it is configured, otherwise the endpoint, as for `granary dev`]
     #[arg(long, value_delimiter = ',', value_name = "HOST:PORT,…")]
     pub(crate) seeds: Vec<String>,
     /// Only check whether every shard would keep a majority without this node, and exit with 4 if not

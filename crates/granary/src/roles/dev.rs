@@ -205,6 +205,7 @@ impl Cluster {
         health.watch_writes(&background, &compactor, Arc::clone(&warehouse));
         let compactor = background.spawn(TaskKind::Service, "compactor", compactor.run());
         let queries = QueryThreads(Some(query_runtime()?));
+        queries.handle().into_iter().for_each(|it| security.reporter.add_query_threads(runtime.on_runtime(it)));
         let mut settings = parts.with_part_of_memory(QUERY_MEMORY_PERCENT).query(queries.handle());
         if flush_on_wait {
             settings.flush_requests = flush_requests;

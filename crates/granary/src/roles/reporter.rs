@@ -12,12 +12,12 @@ use granary_encryption::WrappingKeys;
 use granary_jobs::JobService;
 use granary_proto::internal::node_health_client::NodeHealthClient;
 use granary_proto::internal::{ProcessProblem, ProcessReport, RequestCounts};
-use granary_runtime::{MemoryPressure, MemoryUse, Runtime};
+use granary_runtime::{MemoryPressure, MemoryUse, Runtime, TaskKind};
 use granary_store::disk::disk_space;
 use granary_transport::{Channel, ChannelPool};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tonic::Code;
 
 use crate::host::hostname;
@@ -35,6 +35,8 @@ const COUNTED_INTERVALS: usize = 3;
 const SHEDDING_SECONDS: usize = 10;
 /// A disk is almost full if less than this, and less than a tenth, is free. The alert warns earlier.
 const DISK_FREE_BYTES_MIN: i64 = 1 << 30;
+/// The threads of queries count as blocked if a new task has not begun after this time.
+const BLOCKED_AFTER: Duration = Duration::from_secs(15);
 const NAMED_VIEWS_MAX: usize = 3;
 
 type Source = Box<dyn FnMut(&mut ProcessReport) + Send>;
@@ -129,6 +131,19 @@ impl Reporter {
         });
     }
 
+    /// Reports a problem while no task can begin on the threads of `queries`.
+    pub(super) fn add_query_threads(&self, queries: Runtime) {
+        let probe = ThreadProbe::default();
+        self.add(move |report| {
+            let waited = probe.waited(&queries, queries.instant());
+            report.problems.extend((waited >= BLOCKED_AFTER).then(|| ProcessProblem {
+                what: format!("all threads for queries are busy, so no query begins: seconds={}", waited.as_secs()),
+                action: "find the principal with running queries in `granary quota usage`, and restart the process if they do not end"
+                    .to_owned(),
+            }));
+        });
+    }
+
     /// Reports a problem while a query service lacks a wrapping key that the cluster uses.
     pub(super) fn add_missing_key(&self, keys: WrappingKeys, catalog: watch::Receiver<Arc<CatalogView>>) {
         self.add(move |report| {
@@ -212,6 +227,22 @@ impl Reporter {
     }
 }
 
+/// Since when a task has been waiting for a thread.
+#[derive(Default)]
+struct ThreadProbe(Arc<Mutex<Option<Instant>>>);
+
+impl ThreadProbe {
+    /// How long the last task has waited. Starts another task if the last task has run.
+    fn waited(&self, threads: &Runtime, now: Instant) -> Duration {
+        let (since, of_task) = (*self.0.lock(), Arc::clone(&self.0));
+        if since.is_none() {
+            *self.0.lock() = Some(now);
+            threads.spawn(TaskKind::Request, "thread probe", async move { *of_task.lock() = None });
+        }
+        now - since.unwrap_or(now)
+    }
+}
+
 /// In which of the last seconds a router has shed requests.
 #[derive(Default)]
 struct SheddingHistory {
@@ -243,6 +274,16 @@ async fn send(node: Channel, report: ProcessReport) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[tokio::test]
+    async fn a_probe_waits_until_a_thread_is_free() {
+        // The test has the only thread, until it yields.
+        let (threads, probe) = (Runtime::system(), ThreadProbe::default());
+        let waited = |seconds| probe.waited(&threads, threads.instant() + Duration::from_secs(seconds)).as_secs();
+        assert_eq!([0, 5, 20].map(waited), [0, 5, 20]);
+        tokio::task::yield_now().await;
+        assert_eq!(waited(25), 0);
+    }
 
     #[test]
     fn five_seconds_of_shedding_are_an_overload_and_a_busy_moment_is_not() {
