@@ -152,7 +152,9 @@ pub(crate) async fn router(config: Config, runtime: Runtime) -> anyhow::Result<(
     let parts = ServiceSettings::new(&config, &runtime);
     parts.measure_memory(&registry)?;
     let catalog = follow_catalog("router", &runtime, &config.cluster.seeds, &security, &registry)?;
-    let router = granary_router::Router::new(runtime.clone(), catalog, parts.router(), &registry);
+    let settings = parts.router();
+    security.reporter.add_memory(settings.memory.clone());
+    let router = granary_router::Router::new(runtime.clone(), catalog, settings, &registry);
     security.reporter.add_router(&router);
     let (ready, access, reporter) = (router.clone(), security.access.clone(), security.reporter.clone());
     let readiness = signals.readiness(move || {

@@ -165,7 +165,13 @@ impl Router {
 
     /// The requests of each operation since the start, with the prevailing cause of the failures since the last call.
     pub fn request_counts(&self) -> Vec<granary_proto::internal::RequestCounts> {
-        self.context.metrics.request_counts()
+        let mut all = self.context.metrics.request_counts();
+        // Only this router may be unable to reach them, so that nothing else in the status names them.
+        let nodes: Vec<_> = self.context.replicas.unhealthy_nodes().iter().map(|node| node.to_string()).collect();
+        for counts in all.iter_mut().filter(|counts| !counts.cause.is_empty() && !nodes.is_empty()) {
+            counts.cause += &format!(" silent_nodes={}", nodes.join(","));
+        }
+        all
     }
 
     /// The runtime that this router uses for time, random numbers and tasks.

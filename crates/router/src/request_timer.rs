@@ -1,5 +1,6 @@
 //! Records the outcome of a request on records, and tells an impatient caller from a failing cluster.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use granary_proto::convert::outcome_code;
@@ -13,13 +14,16 @@ use crate::failures::is_failure;
 const TIMEOUT_MIN: Duration = Duration::from_millis(10);
 /// With a shorter timeout the caller may be the cause, and is named.
 const PATIENT_TIMEOUT: Duration = Duration::from_secs(1);
+/// A caller that leaves earlier may have hedged its request, and has not seen a failure.
+const ABANDONED_AFTER: Duration = Duration::from_millis(100);
 
-/// A request that has begun.
+/// A request that has begun. If it is dropped without an outcome, its caller has stopped waiting.
 pub(crate) struct RequestTimer<'a> {
     router: &'a Router,
     operation: &'static str,
     timeout: Duration,
     pub(crate) began: Instant,
+    has_outcome: AtomicBool,
 }
 
 impl Router {
@@ -30,6 +34,7 @@ impl Router {
             operation,
             timeout: timeout.unwrap_or(Duration::MAX),
             began: self.context.runtime.instant(),
+            has_outcome: AtomicBool::new(false),
         }
     }
 }
@@ -52,6 +57,7 @@ impl RequestTimer<'_> {
     }
 
     pub(crate) fn observe_after(&self, elapsed: Duration, error: Option<&Error>) {
+        self.has_outcome.store(true, Relaxed);
         let observe = |outcome, cause: &str| {
             self.router.context.metrics.observe(self.operation, elapsed.as_secs_f64(), outcome, cause)
         };
@@ -63,6 +69,20 @@ impl RequestTimer<'_> {
         } else {
             let (timeout_ms, principal) = (self.timeout.as_millis(), self.router.payer());
             observe(outcome_code(error), &format!("{} timeout_ms={timeout_ms} principal={principal}", error.message));
+        }
+    }
+}
+
+/// An HTTP client does not send its timeout, and just closes the connection.
+impl Drop for RequestTimer<'_> {
+    fn drop(&mut self) {
+        if *self.has_outcome.get_mut() {
+            return;
+        }
+        self.timeout = self.began.elapsed();
+        if self.timeout >= ABANDONED_AFTER {
+            let error = Error::new(ErrorKind::Unknown, "the caller stopped waiting for the response");
+            self.observe_after(self.timeout, Some(&error));
         }
     }
 }

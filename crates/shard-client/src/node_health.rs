@@ -26,6 +26,10 @@ impl NodeHealth {
         self.0.lock().contains_key(&node)
     }
 
+    pub(crate) fn unhealthy(&self) -> Vec<NodeId> {
+        self.0.lock().keys().copied().collect()
+    }
+
     /// Records that a call to the node has failed.
     pub(crate) fn mark_unhealthy(&self, node: NodeId, now: Instant) {
         let mut nodes = self.0.lock();

@@ -93,6 +93,11 @@ impl ReplicaClient {
         &self.leaders
     }
 
+    /// The nodes that have not responded to their last call or probe.
+    pub fn unhealthy_nodes(&self) -> Vec<NodeId> {
+        self.health.unhealthy()
+    }
+
     /// The retries that may still be made.
     pub fn retry_budget(&self) -> &RetryBudget {
         &self.retry_budget

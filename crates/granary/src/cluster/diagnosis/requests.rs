@@ -22,8 +22,10 @@ impl ClusterState {
             if refused.is_some() || pressure == MemoryPressure::Critical {
                 let effect = refused.unwrap_or_else(|| "its shards refuse writes".to_owned());
                 let (id, used, limit) = (node.id, used >> 20, limit >> 20);
+                // A node that does not respond has no figures.
+                let figures = if limit > 0 { format!(": used_mib={used} limit_mib={limit}") } else { String::new() };
                 problems.push(Problem::new(
-                    format!("node {id} is short of memory, so {effect}: used_mib={used} limit_mib={limit}"),
+                    format!("node {id} is short of memory, so {effect}{figures}"),
                     "raise the memory limit of the nodes, or add nodes: see \"Memory\" in docs/operations/running.md",
                 ));
             }
@@ -64,7 +66,7 @@ impl ClusterState {
             let (name, worst) = routers.into_iter().max_by_key(|(_, counts)| counts.failed)?;
             let what =
                 format!("{failed} of {total} recent {operation} requests failed, most on {name}: {}", worst.cause);
-            let action = "solve the other problems first; see docs/operations/runbooks/GranaryRequestsFailing.md";
+            let action = "solve any other problems first; see docs/operations/runbooks/GranaryRequestsFailing.md";
             (failed * 100 > total * FAILED_PERCENT_MAX).then(|| Problem::new(what, action))
         });
         problems.collect()
