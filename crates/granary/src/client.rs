@@ -16,6 +16,7 @@ use granary_runtime::Runtime;
 use granary_transport::{Credentials, GrpcChannel, RetryingChannel};
 use granary_types::Error;
 use tonic::Status;
+use tonic::transport::Endpoint;
 
 use crate::errors;
 
@@ -23,6 +24,9 @@ use crate::errors;
 const ROUTER_DEAD_AFTER: Duration = Duration::from_secs(1);
 /// The same for queries, uploads and calls of nodes, which should outlast a short fault of the network.
 const DEAD_AFTER: Duration = Duration::from_secs(10);
+/// A router's process gets more time than its machine to answer a ping, because the process may only be busy.
+const PING_INTERVAL: Duration = Duration::from_secs(1);
+const PING_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A throttled call is repeated for half of its timeout, and at most for this time.
 const THROTTLED_WAIT_MAX: Duration = Duration::from_secs(30);
@@ -156,19 +160,25 @@ impl Options {
 /// # Errors
 /// `Invalid` for an endpoint that is not a URL.
 pub(crate) fn channel(endpoint: &str, options: &Options) -> anyhow::Result<GrpcChannel> {
-    failover_channel(endpoint, options, DEAD_AFTER)
+    failover_channel(endpoint, options, DEAD_AFTER, |endpoint| endpoint)
 }
 
-/// As [`channel`], but gives up a silent machine soon, because another router can take the next call.
+/// As [`channel`], but gives up a silent machine or process soon, because another router can take the next call.
 pub(crate) fn router_channel(endpoint: &str, options: &Options) -> anyhow::Result<GrpcChannel> {
-    failover_channel(endpoint, options, ROUTER_DEAD_AFTER)
+    let with_pings = |it: Endpoint| it.http2_keep_alive_interval(PING_INTERVAL).keep_alive_timeout(PING_TIMEOUT);
+    failover_channel(endpoint, options, ROUTER_DEAD_AFTER, with_pings)
 }
 
-fn failover_channel(endpoint: &str, options: &Options, dead_after: Duration) -> anyhow::Result<GrpcChannel> {
+fn failover_channel(
+    endpoint: &str,
+    options: &Options,
+    dead_after: Duration,
+    configure: fn(Endpoint) -> Endpoint,
+) -> anyhow::Result<GrpcChannel> {
     let connect_timeout = options.timeout.min(Duration::from_secs(5));
-    let channel = options
-        .credentials
-        .failover_channel(endpoint, dead_after, |it| it.connect_timeout(connect_timeout).timeout(options.timeout));
+    let channel = options.credentials.failover_channel(endpoint, dead_after, |it| {
+        configure(it).connect_timeout(connect_timeout).timeout(options.timeout)
+    });
     Ok(channel.map_err(|error| Error::invalid(format!("endpoint {endpoint:?} is not a URL: {}", error.reason)))?)
 }
 

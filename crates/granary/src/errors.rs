@@ -76,6 +76,12 @@ pub(crate) fn of_status(endpoint: &str, status: &Status) -> Error {
     if causes(status).any(|cause| cause.is::<TimeoutExpired>()) {
         return timed_out(endpoint);
     }
+    if causes(status).any(|cause| cause.to_string().contains("keep-alive timed out")) {
+        return Error::new(
+            ErrorKind::Unknown,
+            format!("{endpoint} has stopped responding: try again, or see `granary status`"),
+        );
+    }
     if let Some(error) = causes(status).find_map(tls_error) {
         let advice = "check the scheme of the endpoint, GRANARY_CA_FILE and GRANARY_CERT_FILE";
         return Error::new(ErrorKind::Forbidden, format!("TLS with {endpoint} failed: {error}; {advice}"));

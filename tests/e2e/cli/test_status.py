@@ -1,6 +1,7 @@
 """`granary status`, errors and logs name the real cause of a fault."""
 
 import concurrent.futures
+import contextlib
 import http.client
 import itertools
 import os
@@ -8,6 +9,7 @@ import re
 import shutil
 import socket
 import subprocess
+import urllib.request
 
 import secured
 from botocore.exceptions import ClientError
@@ -194,6 +196,26 @@ def test_an_impatient_caller_is_no_failure_of_the_cluster(tmp_path):
             assert count("unavailable", 0.008) == 0
             wait_until(lambda: count("unavailable", 0.05) >= 10, 30, "failures")
         wait_until(lambda: re.search(r"timeout_ms=\d+ principal=admin", client.granary("status", "--seeds", cluster.nodes[0].address, code=None)), 30, "the caller is named")
+
+
+def test_callers_that_stop_waiting_are_failures_and_the_silent_node_is_named(tmp_path):
+    with Cluster(tmp_path, ["node", "router"]) as cluster:
+        cluster.start({"cluster.shards": 1, "cluster.replicas": 1})
+        cluster.router.output("feature-group", "create", "users", "--record-identifier=id", "--event-time=at")
+        cluster.router.run("get", "users", "1")
+
+        def failures_after_a_get():
+            with contextlib.suppress(OSError):
+                urllib.request.urlopen(f"{cluster.router.endpoint}/FeatureGroup/users?RecordIdentifierValueAsString=1", timeout=0.3)
+            metrics = urllib.request.urlopen(f"{cluster.router.endpoint}/metrics", timeout=30).read().decode()
+            return sum(map(int, re.findall(r'requests_total{operation="get_record",outcome="unknown"} (\d+)', metrics)))
+
+        with paused(*cluster.nodes):
+            wait_until(lambda: failures_after_a_get() >= 15, 60, "failures")
+        named = "the caller stopped waiting.* silent_nodes=1"
+        wait_until(lambda: re.search(named, str(cluster.router.status()["problems"])), 30, "the cause", pause=0.5)
+        with paused(cluster.router):
+            assert "has stopped responding" in cluster.router.run("get", "users", "1").stderr
 
 
 def test_a_refused_key_is_forbidden_and_no_timeout(tmp_path):
