@@ -7,6 +7,8 @@ const BEGINNING: &str = "the object store is unavailable: ";
 /// Part of the error of each request that the object store has refused. The response to a `HEAD` has no code that would say why.
 pub const CLIENT_ERROR: &str = "status code: 4";
 const STATUS: &str = "Server returned non-2xx status code: ";
+/// The error of a response that ends early, which does not name its request.
+const BROKEN_BODY: &str = "error: HTTP error: request or response body error";
 /// Parts of the addresses from which the client of a store gets its credentials. Their failures are no outage of the store.
 const CREDENTIAL_HOSTS: [&str; 5] = ["//169.254.", "//sts.", "//metadata.", "//oauth2.", "//login."];
 /// The codes with which S3 refuses every request of a process, although their status is neither 401 nor 403.
@@ -16,6 +18,9 @@ const REFUSAL_CODES: [&str; 5] =
 /// The sentence for an outage, with its cause and address. `None` if the text of an error does not describe a request to an
 /// object store that got no response, or a server error.
 pub fn shorten(error: &str) -> Option<String> {
+    if error.contains(BROKEN_BODY) && FailedRequest::of(error).is_none() {
+        return Some(format!("{BEGINNING}a connection broke during a response"));
+    }
     let FailedRequest { endpoint, failure, .. } = FailedRequest::of(error)?;
     let cause = match failure.strip_prefix(STATUS) {
         Some(status) => status.split(':').next().filter(|status| status.starts_with('5'))?,
@@ -107,6 +112,8 @@ mod tests {
         assert_eq!(of("s3", "Server returned non-2xx status code: 403 Forbidden: <xml>"), None);
         assert_eq!(of("s3", "HTTP error: builder error"), None);
         assert_eq!(of("169.254.169.254", refused), None);
+        let broken = shorten("reach table log: Generic S3 error: HTTP error: request or response body error");
+        assert_eq!(broken.as_deref(), Some("the object store is unavailable: a connection broke during a response"));
     }
 
     #[test]
