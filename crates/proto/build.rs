@@ -13,11 +13,14 @@ const ENCODED: [&str; 3] = ["GetRecordResponse", "BatchGetRecordResponse", "Scan
 const RAW: [&str; 2] = ["PutRecordRequest", "BatchWriteRecordRequest"];
 
 /// Messages of `granary.v1` that the command line prints as JSON, field by field.
-const SERIALIZED: [&str; 29] = [
+const SERIALIZED: [&str; 32] = [
     "AcceptDataLossResponse",
     "DefinitionChange",
     "DefinitionPlan",
+    "FeatureUsage",
     "FeatureViewStatus",
+    "GroupUsage",
+    "PrincipalUsage",
     "Baseline",
     "Drift",
     "RecordTimes",

@@ -57,6 +57,7 @@ from .skew import Skew, SkewReport
 from .store import DevStore, Store, connect, dev
 from .table import Table
 from .training_matrix import TrainingMatrix
+from .usage import GroupUsage, PrincipalUsage
 from .view_runs import ViewRun, ViewRuns
 from .views import Definitions, FeatureView, ViewStatus, ViewVerification, ViewVersion
 
@@ -95,6 +96,7 @@ __all__ = [
     "FeatureView",
     "FrameError",
     "GranaryError",
+    "GroupUsage",
     "Identity",
     "InvalidRequest",
     "Job",
@@ -110,6 +112,7 @@ __all__ = [
     "PermissionDenied",
     "Plan",
     "Policy",
+    "PrincipalUsage",
     "Profile",
     "PurgeReceipt",
     "PutInterrupted",

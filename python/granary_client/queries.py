@@ -31,6 +31,7 @@ from .skew import SkewReport
 from .table import Table
 from .times import Moment
 from .training_matrix import TrainingMatrix, column_names, to_matrix
+from .usage import GroupUsage, get_group_usage
 from .wire.feature_store import FeatureSelection
 from .wire.query import TrainingSetOptions
 
@@ -394,6 +395,18 @@ class QueryCalls:
             NotFound: If nothing has the name.
         """
         return self._connection.run(get_lineage(name, kind))
+
+    def group_usage(self, name: str | None = None, *, days: int = 30) -> list[GroupUsage]:
+        """Returns who has read and written the groups and views whose history you may read, and which features nobody has read.
+
+        Args:
+            name: Only this group, or all versions of this view. `cards@2` is one version.
+            days: Today in UTC and the days before it, so many in all: 1 to 90.
+
+        Raises:
+            NotFound: If no group has the name.
+        """
+        return self._connection.run(get_group_usage(name, days))
 
     def offline_status(self, *, timeout: float = BULK_TIMEOUT) -> list[OfflineStatus]:
         """Returns the state of the table of each feature group that you may describe or read."""

@@ -34,6 +34,7 @@ pub(crate) enum Section {
     Services,
     TrainingSets,
     Lineage,
+    Usage,
     Jobs,
     Sql,
     Cluster,
@@ -41,11 +42,12 @@ pub(crate) enum Section {
     None,
 }
 
-const SECTIONS: [(Section, &str, &str); 8] = [
+const SECTIONS: [(Section, &str, &str); 9] = [
     (Section::Groups, "", "Feature groups"),
     (Section::Services, "services", "Services"),
     (Section::TrainingSets, "training-sets", "Training sets"),
     (Section::Lineage, "lineage", "Lineage"),
+    (Section::Usage, "usage", "Usage"),
     (Section::Jobs, "jobs", "Jobs"),
     (Section::Sql, "sql", "SQL"),
     (Section::Cluster, "cluster", "Cluster"),

@@ -15,6 +15,7 @@ pub(crate) mod search;
 pub(crate) mod services;
 pub(crate) mod sql;
 pub(crate) mod training_sets;
+pub(crate) mod usage;
 mod view;
 
 use std::sync::Arc;

@@ -49,6 +49,7 @@ mod statement;
 mod status;
 mod training_set;
 mod ttl;
+mod usage;
 
 use std::process::ExitCode;
 use std::time::Duration;

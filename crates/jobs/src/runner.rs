@@ -13,9 +13,9 @@ use granary_proto::internal::JobInput;
 use granary_proto::internal::job_decision::Decision;
 use granary_proto::internal::job_input::Request;
 use granary_proto::v1::job::Outcome;
-use granary_proto::v1::{Job, JobKind, JobState};
+use granary_proto::v1::{Job, JobKind, JobState, PrincipalUsage};
 use granary_query::{Permit, Permits};
-use granary_quotas::{Meter, Task};
+use granary_quotas::{GroupUse, Meter, Task};
 use granary_runtime::trace::{self, Origin, Trace};
 use granary_runtime::{Runtime, TaskKind};
 use granary_types::computed::without_version;
@@ -158,6 +158,7 @@ impl Runner {
                     runner.history_changed.notify_one();
                 }
                 finish_audit(audit, &job);
+                count_loaded_rows(&own, &job);
                 trace.end(job.error.clone().map_or("ok", |error| kind_code(Error::from(error).kind)));
                 if let Some(job) = runner.end(&own.store, job).await {
                     own.state.send_replace(job);
@@ -312,6 +313,15 @@ pub(crate) struct Attempt {
 pub(crate) fn meters_of(caller: &Caller, operation: &Operation) -> Vec<Arc<Meter>> {
     let group = operation.groups.last().and_then(|group| caller.group_meter(group.id));
     caller.meter().cloned().into_iter().chain(group).collect()
+}
+
+fn count_loaded_rows(running: &RunningJob, ended: &Job) {
+    if let (Some(Outcome::Load(load)), None) = (&ended.outcome, &ended.error)
+        && let Some((meter, group)) = running.caller.meter().zip(running.groups.last())
+        && !load.already_loaded
+    {
+        meter.count_use(GroupUse::without_features(group.id, PrincipalUsage::LOAD, load.rows));
+    }
 }
 
 fn kind_and_group(request: &Request) -> (JobKind, &str) {

@@ -60,6 +60,8 @@ impl JobService {
         runner.context.query.runtime().spawn_until_shutdown("view repairs", repairs);
         runner.context.query.runtime().spawn_until_shutdown("scheduler", schedule_views(Arc::clone(&runner)));
         runner.context.query.runtime().spawn_until_shutdown("skew", runner.context.query.monitor_skew());
+        let usage = runner.context.query.keep_storing_usage(Arc::clone(runner.context.access.meters()));
+        runner.context.query.runtime().spawn_until_shutdown("usage", usage);
         runner
             .context
             .query

@@ -14,6 +14,7 @@ mod profile;
 mod quota;
 mod raw_message;
 pub mod signature;
+mod usage;
 mod view_status;
 
 pub use codec::{codec, decoder};

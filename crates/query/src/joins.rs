@@ -86,7 +86,7 @@ pub(crate) use environment::JoinEnvironment;
 pub(crate) use operator::PointInTimeJoinExec;
 pub(crate) use partial::run_partial;
 pub(crate) use plan::JoinPlan;
-pub(crate) use request::{joined_groups, joins_of, statement_of};
+pub(crate) use request::{joined_groups, joins_of, note_uses, statement_of};
 pub(crate) use result_columns::ResultColumns;
 pub(crate) use samples::Samples;
 pub(crate) use spine::{JOINED_BATCH_ROWS, batch_bytes, column_indexes, plain_type};

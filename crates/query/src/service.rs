@@ -19,10 +19,10 @@ use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::convert::status_of;
 use granary_proto::v1::query_server::{Query, QueryServer};
 use granary_proto::v1::{
-    FeatureGroupProfile, FeatureService, GetLineageRequest, Lineage, ListTrainingSetsRequest, ListTrainingSetsResponse,
-    MeasureSkewRequest, OfflineStatusRequest, OfflineStatusResponse, PinTrainingSetRequest, PointInTimeJoinRequest,
-    ProfileRequest, SavedTrainingSet, SetBaselineRequest, SkewReport, SqlRequest, TrainingSetName, TrainingSetRequest,
-    WaitForOfflineRequest, WaitForOfflineResponse,
+    FeatureGroupProfile, FeatureService, GetGroupUsageRequest, GetGroupUsageResponse, GetLineageRequest, Lineage,
+    ListTrainingSetsRequest, ListTrainingSetsResponse, MeasureSkewRequest, OfflineStatusRequest, OfflineStatusResponse,
+    PinTrainingSetRequest, PointInTimeJoinRequest, ProfileRequest, SavedTrainingSet, SetBaselineRequest, SkewReport,
+    SqlRequest, TrainingSetName, TrainingSetRequest, WaitForOfflineRequest, WaitForOfflineResponse,
 };
 use granary_runtime::trace::{self, Operation, Origin};
 use granary_runtime::{MemoryPressure, Runtime, TaskKind};
@@ -59,6 +59,7 @@ mod response_sender;
 mod skew;
 mod table_history;
 mod training_sets;
+mod usage;
 mod worker;
 
 pub use guard::GuardedQueryService;
@@ -448,9 +449,11 @@ impl Inner {
                 let catalog = Arc::clone(&self.catalog.borrow());
                 let access = GroupAccess::new(&caller, catalog)?;
                 let (context, tables) = self.engine.trino_session(access, cancellation, &query, forbidden);
-                let rows =
-                    long_calls::plan(Box::pin(trino::run(&context, &query.sql, &|plan| tables.check_plan(plan)))).await;
-                rows.map_err(|error| tables.explain_error(error))
+                let rows = long_calls::plan(Box::pin(trino::run(&context, &query.sql, &tables.uses, &|plan| {
+                    tables.check_plan(plan)
+                })))
+                .await;
+                rows.inspect(|_| tables.count_uses()).map_err(|error| tables.explain_error(error))
             };
             let version = self.catalog.borrow().version;
             let (mut batches, schema) = match run(cancellation.clone(), forbidden.clone()).await {
@@ -626,6 +629,15 @@ impl Query for GuardedQueryService {
         let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
         let call = move |inner: Arc<Inner>, caller| inner.lineage(caller, request);
         inner.call(Method::Metadata("get_lineage"), &metadata, caller, call).await
+    }
+
+    async fn get_group_usage(
+        &self,
+        request: Request<GetGroupUsageRequest>,
+    ) -> Result<Response<GetGroupUsageResponse>, Status> {
+        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
+        let call = move |inner: Arc<Inner>, caller| inner.group_usage(caller, request);
+        inner.call(Method::Metadata("get_group_usage"), &metadata, caller, call).await
     }
 
     async fn wait_for_offline(

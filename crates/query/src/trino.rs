@@ -33,12 +33,14 @@ use datafusion::logical_expr::planner::ExprPlanner;
 use datafusion::logical_expr::{LogicalPlan, ScalarUDF};
 use datafusion::physical_plan::SendableRecordBatchStream;
 use datafusion::prelude::{SQLOptions, SessionContext};
+use parking_lot::Mutex;
 use tokio::sync::mpsc;
 
 use crate::Error;
 use crate::sql::functions::arithmetic::ArithmeticPlanner;
 use crate::sql::rewrite::duplicate_columns::{self, ColumnNames};
 use crate::sql::rewrite::time_travel;
+use crate::sql::tables::history_uses::HistoryUses;
 use crate::sql::{Dialect, workarounds};
 pub(crate) use catalog::TrinoCatalog;
 pub(crate) use functions::all as all_functions;
@@ -126,9 +128,11 @@ pub(crate) fn template(datafusion: &SessionState) -> SessionState {
 pub(crate) async fn run(
     context: &SessionContext,
     sql: &str,
+    uses: &Mutex<HistoryUses>,
     check: &(dyn Fn(&LogicalPlan) -> Result<(), granary_types::Error> + Sync),
 ) -> Result<(SendableRecordBatchStream, SchemaRef), Error> {
     let mut translated = rewrite::rewrite(sql)?;
+    uses.lock().add_statement(&mut translated.statement);
     let state = context.state();
     time_travel::resolve(&state, &mut translated.statement)?;
     workarounds::repair_statement(&mut translated.statement)?;

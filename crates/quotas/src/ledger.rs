@@ -1,16 +1,20 @@
 //! The ledger of a node: the last usage report of each process, from which quotas are divided by max-min fairness.
+//!
+//! It also keeps the [daily rows](crate::daily_usage) of today and yesterday, for the query services.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use granary_proto::internal::usage_ledger_server::UsageLedger;
-use granary_proto::internal::{MeterReport, QuotaShare, QuotaShares, UsageReport};
+use granary_proto::internal::{DailyUsages, MeterReport, QuotaShare, QuotaShares, ReadDailyUsageRequest, UsageReport};
 use granary_proto::v1::{GetUsageRequest, GetUsageResponse, Quota, Usage};
 use granary_runtime::Runtime;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
+
+use crate::daily_usage::UsageTable;
 
 /// A process that has not reported for this time has stopped, and its shares go to the other processes.
 const REPORT_LIFETIME: Duration = Duration::from_secs(5);
@@ -29,12 +33,13 @@ type Reports = BTreeMap<u64, (Instant, Report)>;
 pub struct Ledger {
     runtime: Runtime,
     reports: Arc<Mutex<Reports>>,
+    daily: Arc<Mutex<UsageTable>>,
 }
 
 impl Ledger {
     /// An empty ledger.
     pub fn new(runtime: Runtime) -> Self {
-        Self { runtime, reports: Arc::default() }
+        Self { runtime, reports: Arc::default(), daily: Arc::default() }
     }
 
     /// Works on the recent reports. With many principals, that takes too long for a thread that serves reads.
@@ -50,18 +55,44 @@ impl Ledger {
         });
         result.await.map_err(|error| Status::internal(error.to_string()))
     }
+
+    /// As [`Self::with_reports`], for the daily rows.
+    async fn with_daily<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut UsageTable) -> T + Send + 'static,
+    ) -> Result<T, Status> {
+        let (daily, now_ms) = (Arc::clone(&self.daily), self.runtime.now_millis());
+        let result = self.runtime.blocking(move || {
+            let mut daily = daily.lock();
+            daily.remove_closed_days(now_ms);
+            work(&mut daily)
+        });
+        result.await.map_err(|error| Status::internal(error.to_string()))
+    }
 }
 
 #[tonic::async_trait]
 impl UsageLedger for Ledger {
     async fn report_usage(&self, request: Request<UsageReport>) -> Result<Response<QuotaShares>, Status> {
-        let report = request.into_inner();
+        let mut report = request.into_inner();
+        let rows = std::mem::take(&mut report.daily);
         let shares = self.with_reports(move |reports, now| record(reports, report, now)).await?;
+        if !rows.is_empty() {
+            self.with_daily(move |daily| daily.merge(rows)).await?;
+        }
         Ok(Response::new(QuotaShares { shares }))
     }
 
     async fn get_usage(&self, _: Request<GetUsageRequest>) -> Result<Response<GetUsageResponse>, Status> {
         Ok(Response::new(GetUsageResponse { usage: self.with_reports(|reports, _| sum(reports)).await? }))
+    }
+
+    async fn read_daily_usage(&self, request: Request<ReadDailyUsageRequest>) -> Result<Response<DailyUsages>, Status> {
+        let group = request.into_inner().feature_group;
+        let read = move |daily: &mut UsageTable| {
+            daily.rows().filter(|row| group.is_none_or(|id| id == row.feature_group)).cloned().collect()
+        };
+        Ok(Response::new(DailyUsages { rows: self.with_daily(read).await?, ..DailyUsages::default() }))
     }
 }
 

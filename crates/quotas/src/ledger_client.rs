@@ -12,10 +12,11 @@ use granary_catalog::CatalogView;
 use granary_catalog::watch::own_cluster;
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::internal::usage_ledger_client::UsageLedgerClient;
-use granary_proto::internal::{QuotaShare, UsageReport};
+use granary_proto::internal::{DailyUsage, QuotaShare, ReadDailyUsageRequest, UsageReport};
 use granary_proto::v1::{GetUsageRequest, Usage};
 use granary_runtime::Runtime;
 use granary_transport::{Channel, ChannelPool};
+use granary_types::FeatureGroupId;
 use tokio::sync::watch;
 use tokio::time::timeout;
 use tonic::{Response, Status};
@@ -37,14 +38,22 @@ impl LedgerClient {
     }
 
     pub(crate) async fn report(&self, report: &UsageReport) -> Option<Vec<QuotaShare>> {
-        Some(self.call(|mut node| async move { node.report_usage(report.clone()).await }).await?.shares)
+        Some(self.call(|mut node| async move { node.report_usage(report.clone()).await }).await?.swap_remove(0).shares)
     }
 
     pub(crate) async fn usage(&self) -> Option<Vec<Usage>> {
-        Some(self.call(|mut node| async move { node.get_usage(GetUsageRequest {}).await }).await?.usage)
+        Some(self.call(|mut node| async move { node.get_usage(GetUsageRequest {}).await }).await?.swap_remove(0).usage)
     }
 
-    async fn call<T, F>(&self, send: impl Fn(UsageLedgerClient<Channel>) -> F) -> Option<T>
+    /// The rows of all nodes that respond, because a node that was restarted lacks those of stopped processes.
+    pub(crate) async fn daily_usage(&self, group: Option<FeatureGroupId>) -> Option<Vec<DailyUsage>> {
+        let request = ReadDailyUsageRequest { feature_group: group.map(|group| group.0) };
+        let responses = self.call(|mut node| async move { node.read_daily_usage(request).await }).await?;
+        Some(responses.into_iter().flat_map(|response| response.rows).collect())
+    }
+
+    /// Returns at least one response, in the order of the nodes.
+    async fn call<T, F>(&self, send: impl Fn(UsageLedgerClient<Channel>) -> F) -> Option<Vec<T>>
     where
         F: Future<Output = Result<Response<T>, Status>>,
     {
@@ -57,8 +66,10 @@ impl LedgerClient {
                     send(UsageLedgerClient::new(channel).max_decoding_message_size(MESSAGE_LEN_MAX)),
                 ));
             }
-            if let Some(response) = join_all(calls).await.into_iter().flatten().find_map(Result::ok) {
-                return Some(response.into_inner());
+            let responses: Vec<T> =
+                join_all(calls).await.into_iter().flatten().flatten().map(Response::into_inner).collect();
+            if !responses.is_empty() {
+                return Some(responses);
             }
         }
         tracing::debug!("no ledger of usage responds");

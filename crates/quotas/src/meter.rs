@@ -12,6 +12,7 @@ use granary_types::Error;
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
+use crate::daily_usage::{GroupUse, RecentUses};
 use crate::token_bucket::{TokenBucket, UNNAMED};
 
 /// The reported rates are means over so many intervals.
@@ -58,6 +59,7 @@ pub struct Meter {
     pub records_in_flight: AtomicUsize,
     recent_demand: AtomicUsize,
     state: Mutex<State>,
+    pub(crate) uses: Mutex<RecentUses>,
 }
 
 #[derive(Debug, Default)]
@@ -87,6 +89,7 @@ impl Meter {
             records_in_flight: 0.into(),
             recent_demand: 0.into(),
             state: Mutex::default(),
+            uses: Mutex::default(),
         })
     }
 
@@ -150,6 +153,11 @@ impl Meter {
     /// Takes back the charge for records that another meter has refused.
     pub fn refund(&self, rate: Rate, records: usize, now: Instant) {
         self.state.lock().charge(UNNAMED, rate as usize, -(records as i64), now);
+    }
+
+    /// Counts what this principal has done with a group. That is charged to no quota.
+    pub fn count_use(&self, used: GroupUse<'_>) {
+        self.uses.lock().add(used);
     }
 
     /// Counts a request that was throttled for another reason than this quota.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ahash::RandomState;
 use granary_catalog::{CatalogView, Quotas};
-use granary_proto::internal::{QuotaShare, UsageReport};
+use granary_proto::internal::{DailyUsage, QuotaShare, UsageReport};
 use granary_proto::v1::{Quota, QuotaScope, Usage};
 use granary_runtime::Runtime;
 use granary_types::{Error, ErrorKind, FeatureGroupId};
@@ -14,6 +14,7 @@ use parking_lot::RwLock;
 use prometheus::Registry;
 use tokio::sync::watch;
 
+use crate::daily_usage::{OTHERS, UsageTable};
 use crate::ledger_client::LedgerClient;
 use crate::memory_budget::{MemoryBudget, MemoryKind, MemoryReservation};
 use crate::meter::Meter;
@@ -24,7 +25,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const IDLE_INTERVALS_MAX: u32 = 300;
 /// Further principals without a quota of their own share the meter [`OTHERS`].
 const PRINCIPALS_MAX: usize = 2_000;
-const OTHERS: &str = "(others)";
+/// After so many intervals a report has all daily rows, because a node may have been restarted.
+const FULL_REPORT_INTERVALS: u32 = 30;
 
 /// The meters of the active principals, and of the feature groups that have a quota.
 #[derive(Debug)]
@@ -162,21 +164,31 @@ impl Meters {
     /// # Errors
     /// `Unavailable` if no node responds.
     pub async fn cluster_usage(&self) -> Result<Vec<Usage>, Error> {
-        let unavailable = || Error::new(ErrorKind::Unavailable, "no node has returned the usage");
-        self.ledger.get().ok_or_else(unavailable)?.usage().await.ok_or_else(unavailable)
+        self.ledger.get().ok_or_else(no_ledger)?.usage().await.ok_or_else(no_ledger)
+    }
+
+    /// The rows of today and yesterday that the nodes have, of one group or of all. A row can be there in several versions.
+    ///
+    /// # Errors
+    /// `Unavailable` if no node responds.
+    pub async fn daily_usage(&self, group: Option<FeatureGroupId>) -> Result<Vec<DailyUsage>, Error> {
+        self.ledger.get().ok_or_else(no_ledger)?.daily_usage(group).await.ok_or_else(no_ledger)
     }
 
     async fn keep_reporting(self: Arc<Self>, ledger: Arc<LedgerClient>, metrics: Metrics) {
         let (process, mut began) = (self.runtime.random_id() as u64, self.runtime.instant());
-        loop {
+        let mut daily = UsageTable::default();
+        for interval in (0..FULL_REPORT_INTERVALS).cycle() {
             tokio::time::sleep_until(began + INTERVAL).await;
+            let changed = self.collect_uses(process, &mut daily);
             let (meters, now) = (self.remove_idle(&metrics), self.runtime.instant());
             let seconds = (now - std::mem::replace(&mut began, now)).as_secs_f64();
             metrics.record_memory(&self.budgets);
-            if meters.is_empty() {
+            let rows = if interval == 0 { daily.rows().cloned().collect() } else { changed };
+            if meters.is_empty() && rows.is_empty() {
                 continue;
             }
-            let mut report = UsageReport { process, meters: Vec::with_capacity(meters.len()) };
+            let mut report = UsageReport { process, meters: Vec::with_capacity(meters.len()), daily: rows };
             for meter in &meters {
                 let (counts, of_meter) = meter.end_interval(seconds, now);
                 of_meter.usage.iter().for_each(|usage| metrics.record(counts, usage));
@@ -186,6 +198,18 @@ impl Meters {
             let mut shares = ledger.report(&report).await.unwrap_or_default().into_iter();
             meters.iter().for_each(|meter| meter.set_share(&shares.next().unwrap_or_default()));
         }
+    }
+
+    /// Moves the recent uses of all principals into `daily`, and returns the rows that have changed.
+    fn collect_uses(&self, process: u64, daily: &mut UsageTable) -> Vec<DailyUsage> {
+        let (now_ms, mut changed) = (self.runtime.now_millis(), Vec::new());
+        daily.remove_closed_days(now_ms);
+        let principals: Vec<_> = self.state.read().principals.values().cloned().collect();
+        for meter in principals {
+            let uses = std::mem::take(&mut *meter.uses.lock());
+            changed.extend(uses.into_rows(process, meter.name(), now_ms).map(|row| daily.add_own(row)));
+        }
+        changed
     }
 
     /// Removes the meters that nothing uses, and returns the other meters.
@@ -198,6 +222,10 @@ impl Meters {
         principals.extract_if(is_idle).chain(groups.extract_if(is_idle)).for_each(|(_, meter)| metrics.remove(&meter));
         principals.values().chain(groups.values()).cloned().collect()
     }
+}
+
+fn no_ledger() -> Error {
+    Error::new(ErrorKind::Unavailable, "no node has returned the usage")
 }
 
 #[cfg(test)]

@@ -6,7 +6,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use granary_quotas::{Meter, Rate};
+use granary_proto::v1::PrincipalUsage;
+use granary_quotas::{GroupUse, Meter, Rate};
 use granary_types::{Error, FeatureGroupId, Write};
 use tokio::time::Instant;
 
@@ -120,6 +121,7 @@ impl Router {
     fn charge_write(&self, group: Option<&Meter>, write: &Write, now: Instant) {
         if let Some(principal) = self.caller.meter() {
             principal.charge(Rate::Writes, 0, write.row.len(), now);
+            principal.count_use(GroupUse::without_features(write.group, PrincipalUsage::WRITE, 1));
         }
         if let Some(group) = group {
             group.charge_for(self.payer(), Rate::Writes, 1, write.row.len(), now);

@@ -25,7 +25,8 @@ use granary_auth::{Action, Caller, HiddenFeatures};
 use granary_placement::slot_of;
 use granary_proto::internal::row_result::Status;
 use granary_proto::internal::{Projection, RecordKey, RowResult};
-use granary_quotas::Rate;
+use granary_proto::v1::PrincipalUsage;
+use granary_quotas::{GroupUse, Rate};
 use granary_shard_client::{Deadline, ReplicaCallError, ShardCallError, TIMED_OUT};
 use granary_types::identifier::canonical_key;
 use granary_types::{
@@ -42,7 +43,7 @@ use crate::destination::Destination;
 use crate::leader_check::LogicalTime;
 use crate::metrics::Metrics;
 use crate::write::outcome::WRONG_SHARD;
-use crate::{Consistency, OnlineRecord, Router, Session};
+use crate::{Consistency, OnlineRecord, Router, ServedVersion, Session};
 
 /// The latency of reads with at most so many keys shows whether the router is overloaded.
 const SMALL_READ_KEYS_MAX: usize = 100;
@@ -154,6 +155,7 @@ impl Router {
         let _admitted = (self.context.admit_keys(count)?, self.admit_reader(count)?);
         let mut batch = BatchRead::of_batch(self, action, &command).await?;
         batch.run_metered(self, command.timeout).await?;
+        batch.count_uses(self, None);
         let response = batch.into_response(self.context.runtime.now_nanos(), &self.context.metrics);
         refuse_if_all_forbidden(count, response.failures.iter().map(|failure| &failure.error))?;
         Ok(response)
@@ -166,6 +168,8 @@ pub(crate) struct GroupProjection {
     pub(crate) group: Arc<FeatureGroup>,
     /// `None` for all features.
     pub(crate) projection: Option<Arc<Projection>>,
+    /// The features that the caller has named, which may be fewer or more than the shards are asked for.
+    pub(crate) named: Option<Arc<Projection>>,
 }
 
 impl GroupProjection {
@@ -349,6 +353,19 @@ impl BatchRead {
             router.context.shedder.observe_read(began, now);
         }
         result
+    }
+
+    /// Counts the keys that a shard has answered as the caller's use of their groups.
+    pub(crate) fn count_uses(&self, router: &Router, service: Option<&ServedVersion>) {
+        let Some(meter) = router.caller.meter() else { return };
+        let service = service.map(|it| (it.service().name.as_str(), it.version().version));
+        for keys in self.keys.chunk_by(|one, other| one.entry == other.entry) {
+            let (entry, count) = (keys[0].entry, keys.iter().filter(|key| key.found.is_some()).count() as u64);
+            if let (Some(GroupProjection { group, named, .. }), 1..) = (&self.entries[entry], count) {
+                let features = named.as_ref().map(|it| it.ordinals.as_slice());
+                meter.count_use(GroupUse { group: group.id, kind: PrincipalUsage::READ, service, count, features });
+            }
+        }
     }
 
     /// The bytes of the rows that were found, as quotas and limits count them.
@@ -585,7 +602,7 @@ impl BatchRead {
     fn into_response(mut self, now_nanos: u64, metrics: &Metrics) -> BatchGetResponse {
         let entries = std::mem::take(&mut self.entries);
         let reader = |(index, entry): (usize, &Option<GroupProjection>)| {
-            let GroupProjection { group, projection } = entry.as_ref()?;
+            let GroupProjection { group, projection, .. } = entry.as_ref()?;
             Some((index, ViewReader::of_rows(group, projection.as_deref(), CutOff::now(now_nanos), metrics)?))
         };
         let mut views: BTreeMap<_, _> = entries.iter().enumerate().filter_map(reader).collect();
@@ -654,5 +671,5 @@ pub(crate) fn resolve_features(
     ordinals.sort_unstable();
     ordinals.dedup();
     let projection = (!named.is_empty()).then(|| Arc::new(Projection { ordinals }));
-    Ok((GroupProjection { group, projection }, named))
+    Ok((GroupProjection { group, named: projection.clone(), projection }, named))
 }

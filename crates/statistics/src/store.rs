@@ -10,7 +10,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use futures::{StreamExt, TryStreamExt, stream};
 use granary_offline_store::Warehouse;
-use granary_proto::internal::{StatisticsManifest, Timeline};
+use granary_proto::internal::{DailyUsages, StatisticsManifest, Timeline};
 use granary_proto::v1::{FeatureGroupProfile, SkewReport};
 use granary_runtime::Runtime;
 use granary_types::FeatureGroup;
@@ -24,6 +24,7 @@ const MANIFESTS: &str = "manifests";
 const OBJECTS: &str = "objects";
 const PROFILE: &str = "profile";
 const SKEW: &str = "skew";
+const USAGE: &str = "usage";
 /// How often a read starts again because its manifest was replaced meanwhile.
 pub(crate) const READ_ATTEMPTS: usize = 5;
 
@@ -43,6 +44,34 @@ impl StatisticsStore {
     pub fn new(warehouse: &Warehouse, group: &FeatureGroup) -> Result<Self, Error> {
         let directory = warehouse.statistics_directory(group)?;
         Ok(Self { runtime: warehouse.runtime().clone(), store: warehouse.group_store(group)?, directory })
+    }
+
+    /// The place of the [`Self::usage`] of all groups.
+    ///
+    /// # Errors
+    /// [`Error::Table`] if the warehouse has no place for it.
+    pub fn of_cluster(warehouse: &Warehouse) -> Result<Self, Error> {
+        let directory = warehouse.private_directory()?;
+        Ok(Self { runtime: warehouse.runtime().clone(), store: warehouse.object_store(), directory })
+    }
+
+    /// Who has used which group on which day. If the object is damaged, the counts begin again.
+    ///
+    /// # Errors
+    /// [`Error::Table`].
+    pub async fn usage(&self) -> Result<DailyUsages, Error> {
+        match self.read(self.directory.clone().join(USAGE)).await {
+            Err(Error::Missing(_) | Error::Damaged(_)) => Ok(DailyUsages::default()),
+            read => read,
+        }
+    }
+
+    /// Replaces [`Self::usage`].
+    ///
+    /// # Errors
+    /// [`Error::Table`].
+    pub async fn put_usage(&self, usage: DailyUsages) -> Result<(), Error> {
+        self.write(&self.directory.clone().join(USAGE), usage, PutMode::Overwrite).await
     }
 
     /// The profile as it was last computed.

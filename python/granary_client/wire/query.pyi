@@ -573,3 +573,57 @@ class LineageEdge(_message.Message):
     upstream: str
     downstream: str
     def __init__(self, upstream: _Optional[str] = ..., downstream: _Optional[str] = ...) -> None: ...
+
+class GetGroupUsageRequest(_message.Message):
+    __slots__ = ("feature_group", "days")
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    DAYS_FIELD_NUMBER: _ClassVar[int]
+    feature_group: str
+    days: int
+    def __init__(self, feature_group: _Optional[str] = ..., days: _Optional[int] = ...) -> None: ...
+
+class GetGroupUsageResponse(_message.Message):
+    __slots__ = ("groups",)
+    GROUPS_FIELD_NUMBER: _ClassVar[int]
+    groups: _containers.RepeatedCompositeFieldContainer[GroupUsage]
+    def __init__(self, groups: _Optional[_Iterable[_Union[GroupUsage, _Mapping]]] = ...) -> None: ...
+
+class GroupUsage(_message.Message):
+    __slots__ = ("feature_group", "counted_since_ms", "principals", "features")
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    COUNTED_SINCE_MS_FIELD_NUMBER: _ClassVar[int]
+    PRINCIPALS_FIELD_NUMBER: _ClassVar[int]
+    FEATURES_FIELD_NUMBER: _ClassVar[int]
+    feature_group: str
+    counted_since_ms: int
+    principals: _containers.RepeatedCompositeFieldContainer[PrincipalUsage]
+    features: _containers.RepeatedCompositeFieldContainer[FeatureUsage]
+    def __init__(self, feature_group: _Optional[str] = ..., counted_since_ms: _Optional[int] = ..., principals: _Optional[_Iterable[_Union[PrincipalUsage, _Mapping]]] = ..., features: _Optional[_Iterable[_Union[FeatureUsage, _Mapping]]] = ...) -> None: ...
+
+class PrincipalUsage(_message.Message):
+    __slots__ = ("principal", "kind", "feature_service", "count", "last_at_ms", "features", "has_read_all")
+    PRINCIPAL_FIELD_NUMBER: _ClassVar[int]
+    KIND_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_SERVICE_FIELD_NUMBER: _ClassVar[int]
+    COUNT_FIELD_NUMBER: _ClassVar[int]
+    LAST_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    FEATURES_FIELD_NUMBER: _ClassVar[int]
+    HAS_READ_ALL_FIELD_NUMBER: _ClassVar[int]
+    principal: str
+    kind: str
+    feature_service: str
+    count: int
+    last_at_ms: int
+    features: _containers.RepeatedScalarFieldContainer[str]
+    has_read_all: bool
+    def __init__(self, principal: _Optional[str] = ..., kind: _Optional[str] = ..., feature_service: _Optional[str] = ..., count: _Optional[int] = ..., last_at_ms: _Optional[int] = ..., features: _Optional[_Iterable[str]] = ..., has_read_all: bool = ...) -> None: ...
+
+class FeatureUsage(_message.Message):
+    __slots__ = ("name", "state", "last_named_day_ms")
+    NAME_FIELD_NUMBER: _ClassVar[int]
+    STATE_FIELD_NUMBER: _ClassVar[int]
+    LAST_NAMED_DAY_MS_FIELD_NUMBER: _ClassVar[int]
+    name: str
+    state: str
+    last_named_day_ms: int
+    def __init__(self, name: _Optional[str] = ..., state: _Optional[str] = ..., last_named_day_ms: _Optional[int] = ...) -> None: ...

@@ -78,6 +78,7 @@ GRPC = {
     "Define": ("CreateFeatureService", {"sql": "CREATE FEATURE SERVICE raised AS SELECT users.salary * 2 AS twice"}),
     **dict.fromkeys(["GetFeatureViewStatus", "RepairFeatureView"], ("DescribeFeatureGroup", {"name": "cities"})),
     "VerifyFeatureView": ("ReadHistory", {"name": "cities"}),
+    "GetGroupUsage": ("ReadHistory", GROUP),
     **dict.fromkeys(["PlanDefinitions", "ApplyDefinitions"], ("PlanDefinitions", {"files": [FILE]})),
     **dict.fromkeys(["ExportDefinitions", "GetLineage"], ("ListFeatureGroups", {})),
     "ListViewRuns": ("DescribeFeatureGroup", {"name": "wages"}),
@@ -127,7 +128,7 @@ GRPC = {
         VerifyLeader ProbeLeader InstallSnapshot SnapshotProgress FetchSnapshot ReportLogProgress Write Read ReadShards
         List ReadIndex ReadSegments Acknowledge StateDigests Scrub BatchCommands Erase RemoveTraces
         ReadServedSample ForgetServedSample ReportWarehouse ReportProcess Views/Call Shard/Load
-        Backup/Poll ReadLog ReadBase CallLeader ReportUsage UsageLedger/GetUsage""".split(), (PEER, {})),
+        Backup/Poll ReadLog ReadBase CallLeader ReportUsage UsageLedger/GetUsage ReadDailyUsage""".split(), (PEER, {})),
 }
 
 

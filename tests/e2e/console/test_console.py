@@ -18,7 +18,7 @@ from chromium import browser, sign_in, visitor  # noqa: F401
 from secured import SALARY, Cluster, create_people, person
 from servers import wait_until
 
-SECTIONS = ["", "services", "training-sets", "lineage", "sql", "cluster", "access"]
+SECTIONS = ["", "services", "training-sets", "lineage", "usage", "sql", "cluster", "access"]
 SCREENS = {"light": {"width": 1_280, "height": 800}, "dark": {"width": 390, "height": 800}}
 
 # Returns what is wrong with a page for people who see little, use a screen reader, or have a small screen.
@@ -115,6 +115,7 @@ def orders(cluster):
     cluster.online.granary("feature-group", "expect", "orders", "amount <= 1000", "freshness <= 12h")
     cluster.online.granary("batch-get", "orders", *map(str, range(300)))
     cluster.history.granary("feature-group", "check", "orders", code=9)
+    wait_until(lambda: re.search(r"read\s+admin\s+300", cluster.history.granary("feature-group", "usage", "orders")), 30, "the usage")
 
 
 def test_six_questions_without_javascript(browser, cluster, orders):
@@ -125,6 +126,7 @@ def test_six_questions_without_javascript(browser, cluster, orders):
         text = page.inner_text("main")
         assert re.search(r"Newest event\s+\d+ (s|min) ago", text), "is it fresh"
         assert page.locator(".lineage .name").all_text_contents() == ["orders", "fraud@1", "fraud-q1"], "what breaks if it goes"
+        assert re.search(r"admin\s+read direct\s+300\s", text) and re.search(r"admin\s+load\s+6,000\s", text), "who uses it"
         page.get_by_label("Look up a record").fill("7")
         follow(page, "Show the record")
         text = page.inner_text("main")
@@ -144,6 +146,7 @@ def test_pages_with_data(browser, cluster, orders):
         "number": ("groups/orders/features/amount", "Over event time, by day"),
         "integer": ("groups/orders/features/items?by=hour", "stable"),
         "readers": ("groups/orders/features/items", "Service fraud, version 1\nTraining set fraud-q1"),
+        "usage": ("usage?q=admin", "orders"),
         "text": ("groups/orders/features/city", "<b>Oslo</b>"),
         "record": ("groups/orders/record?id=7", "History"),
         "wrong-record": ("groups/orders/record?id=x%27", "cannot be read"),

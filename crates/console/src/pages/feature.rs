@@ -8,7 +8,7 @@ use granary_types::{Error, Feature, FeatureGroup};
 use maud::{Markup, html};
 
 use super::services::visible_services;
-use super::{drift_badge, find_feature, group, monitoring};
+use super::{drift_badge, find_feature, group, monitoring, usage};
 use crate::Visit;
 use crate::charts::{distribution, over_time, series, written_then_and_now};
 use crate::format::{ESTIMATE_LEGEND, MAX, MEDIAN, MIN, P05, P95, count, null_share, quantile, time};
@@ -30,7 +30,11 @@ pub(crate) async fn show(visit: &Visit, group: &str, name: &str) -> Result<Page,
         return Box::pin(group::show(visit, &group.reference())).await;
     }
     let (all, query) = (visit.profile(&group).await?, visit.query());
-    let (timeline, users) = tokio::join!(query.timeline(&group), used_by(visit, &group, feature));
+    let (timeline, users, usage) = tokio::join!(
+        query.timeline(&group),
+        used_by(visit, &group, feature),
+        usage::feature_section(visit, &group, feature)
+    );
     let (profile, timeline) = (find_feature(&all, name).cloned().unwrap_or_default(), timeline?);
     let body = html! {
         h1 { (group_link(&group.short_reference())) " / " (name) }
@@ -44,6 +48,7 @@ pub(crate) async fn show(visit: &Visit, group: &str, name: &str) -> Result<Page,
         (distributions(&profile, &crate::period(&all)))
         (history(visit, &group, feature, &profile, &timeline))
         .columns { (group::expectations(&group, &all, Some(feature))) (users) }
+        (usage)
     };
     Ok(Page::new(Section::Groups, &format!("{} / {name}", group.short_reference()), body))
 }
@@ -79,7 +84,6 @@ async fn used_by(visit: &Visit, group: &FeatureGroup, feature: &Feature) -> Mark
             ul { @for reader in &readers { li { (reader) } } }
             @if let Err(error) = &sets { p { "The training sets cannot be read: " (error) "." } }
             @else if readers.is_empty() { p { "No view, feature service or saved training set that you may see." } }
-            p.muted { "Clients that read it directly are not listed." }
         }
     }
 }

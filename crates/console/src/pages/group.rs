@@ -7,7 +7,7 @@ use granary_proto::v1::{FeatureGroupProfile, FeatureProfile};
 use granary_types::{Error, Feature, FeatureGroup};
 use maud::{Markup, html};
 
-use super::{drift_badge, expectation_badge, heading, lineage, monitoring, record, runs, view};
+use super::{drift_badge, expectation_badge, heading, lineage, monitoring, record, runs, usage, view};
 use crate::Visit;
 use crate::charts::small_histogram;
 use crate::format::{ESTIMATE_LEGEND, age, count, duration, null_share, typical_values};
@@ -21,8 +21,12 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Result<Page, Error> {
     if group.view.is_some() {
         return view::show(visit, &group).await;
     }
-    let (profile, runs, lineage) =
-        tokio::join!(visit.profile(&group), runs::summary(visit, &group), lineage::group_section(visit, &group));
+    let (profile, runs, lineage, usage) = tokio::join!(
+        visit.profile(&group),
+        runs::summary(visit, &group),
+        lineage::group_section(visit, &group),
+        usage::group_section(visit, &group)
+    );
     let body = html! {
         (heading(visit, &group))
         (runs)
@@ -34,6 +38,7 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Result<Page, Error> {
         @if let Ok(profile) = &profile { p.muted { (crate::period(profile)) } }
         (features(visit, &group, profile.as_ref().ok()))
         @if let Ok(profile) = &profile { (expectations(&group, profile, None)) }
+        (usage)
         (lineage)
     };
     Ok(Page::new(Section::Groups, name, body))

@@ -6,7 +6,7 @@ use granary_types::computed::WindowView;
 use granary_types::{Error, FeatureGroup};
 use maud::{Markup, html};
 
-use super::{heading, lineage};
+use super::{heading, lineage, usage};
 use crate::Visit;
 use crate::format::{age, duration};
 use crate::layout::{Page, Section, badge, facts, feature_link, muted, table, with_commas};
@@ -16,7 +16,7 @@ pub(super) async fn show(visit: &Visit, group: &FeatureGroup) -> Result<Page, Er
     let status = router.feature_view_status(&group.reference()).await?;
     let command = GetCommand { group: group.reference(), identifier: key.to_owned(), ..GetCommand::default() };
     let record = if key.is_empty() { Ok(None) } else { router.get(command).await };
-    let lineage = lineage::group_section(visit, group).await;
+    let (lineage, usage) = tokio::join!(lineage::group_section(visit, group), usage::group_section(visit, group));
     let key_names: Vec<_> = group.key_features().map(|feature| feature.name.as_str()).collect();
     let body = html! {
         (heading(visit, group))
@@ -25,6 +25,7 @@ pub(super) async fn show(visit: &Visit, group: &FeatureGroup) -> Result<Page, Er
         @if let Err(error) = &record { section.bad { p { "The values cannot be read: " (error) "." } } }
         section { h2 { "Features" } (features(group, view, record.ok().flatten().as_ref())) }
         section { h2 { "Definition" } pre tabindex="0" { (view.sql) } }
+        (usage)
         (lineage)
     };
     Ok(Page::new(Section::Groups, &group.short_reference(), body))

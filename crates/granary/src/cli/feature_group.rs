@@ -18,6 +18,7 @@ use super::assignment::Assignment;
 use super::feature::{FeatureArg, type_name};
 use super::quality::{CheckArgs, ExpectArgs};
 use super::revert::RevertArgs;
+use super::usage::UsageArgs;
 use super::{Context, time_text};
 use crate::output;
 
@@ -46,6 +47,8 @@ pub(crate) enum FeatureGroupCommand {
     Expect(ExpectArgs),
     /// Show the statistics of the features, and fail if one has drifted or an expectation has failed
     Check(CheckArgs),
+    /// Show who reads and writes the groups, and which features nobody reads
+    Usage(UsageArgs),
     /// Take back a bad batch of writes, online and in the history
     Revert(RevertArgs),
     /// Delete a feature group. The nodes free its records; its table is kept until `granary offline drop`
@@ -182,6 +185,7 @@ pub(super) async fn run(context: &Context, command: FeatureGroupCommand) -> anyh
         FeatureGroupCommand::Tag(args) => tag(context, args).await,
         FeatureGroupCommand::Annotate(args) => annotate(context, args).await,
         FeatureGroupCommand::Expect(args) => super::quality::expect(context, args).await,
+        FeatureGroupCommand::Usage(args) => super::usage::run(context, args).await,
         FeatureGroupCommand::Delete { name } => delete(context, name).await,
         FeatureGroupCommand::Check(_) | FeatureGroupCommand::Revert(_) => unreachable!("they run as long calls"),
     }

@@ -13,6 +13,8 @@ use granary_types::ApiError;
 
 use super::{CompositeKey, JoinSpec, JoinedFeature, JoinedGroup, Signature};
 use crate::GroupAccess;
+use crate::sql::Session;
+use crate::sql::tables::history_uses::Join;
 
 /// The feature groups to join, from the request or from its feature service, and the version of that service.
 pub(crate) fn joins_of(
@@ -76,6 +78,17 @@ pub(crate) fn joined_groups(
     let mut groups = groups.collect::<Result<Vec<_>, _>>()?;
     resolve_signature(&mut groups)?;
     Ok(groups)
+}
+
+/// Notes `groups` as used, once the session runs a plan. `options` has their joins, and the version of their service.
+pub(crate) fn note_uses(session: &Session, options: &TrainingSetOptions, groups: &[JoinedGroup]) {
+    let service =
+        Some((options.feature_service.clone(), options.feature_service_version)).filter(|it| !it.0.is_empty());
+    for (join, JoinedGroup { group, .. }) in options.joins.iter().zip(groups) {
+        let named = join.feature_names.iter().filter_map(|name| Some(u32::from(group.schema.by_name(name)?.ordinal.0)));
+        let features = (!join.feature_names.is_empty()).then(|| named.collect());
+        session.tables().uses.lock().add_join(Join { group: group.id, service: service.clone(), features });
+    }
 }
 
 fn resolve_signature(groups: &mut [JoinedGroup]) -> Result<(), ApiError> {

@@ -22,7 +22,7 @@ use self::node::{CallPlanner, JoinQueryPlanner};
 use super::environment::JoinEnvironment;
 use super::output_names;
 use super::plan::JoinPlan;
-use super::request::{joined_groups, joins_of, statement_of};
+use super::request::{joined_groups, joins_of, note_uses, statement_of};
 use crate::Error;
 use crate::sql::{Session, SqlExtension};
 
@@ -48,13 +48,15 @@ impl SqlExtension for JoinFunction {
             let (calls, access) = (calls::extract(state, statement)?, session.access());
             let (joins_in_query, groups_max) = (calls.len(), self.0.groups_max);
             let (mut plans, mut group_count) = (Vec::new(), 0);
-            for options in calls {
-                let (_, joins) = joins_of(access.caller(), access.visible(), &options)?;
-                group_count += joins.len();
+            for mut options in calls {
+                (options.feature_service_version, options.joins) =
+                    joins_of(access.caller(), access.visible(), &options)?;
+                group_count += options.joins.len();
                 if group_count > groups_max {
                     return Err(ApiError::invalid(format!("a query joins at most {groups_max} feature groups")).into());
                 }
-                let groups = joined_groups(access, &joins, options.only_written_by_cut_off, groups_max)?;
+                let groups = joined_groups(access, &options.joins, options.only_written_by_cut_off, groups_max)?;
+                note_uses(session, &options, &groups);
                 let expressions = statement_of(access.visible(), &options);
                 let mut plan =
                     JoinPlan::open(Arc::clone(&self.0), session.clone(), "sql", groups, options.cut_off_column).await?;

@@ -184,6 +184,11 @@ impl QueryHandle {
         Arc::clone(&self.0).monitor_skew()
     }
 
+    /// Stores the counts of who uses which group in the warehouse, at regular intervals. Never ends.
+    pub fn keep_storing_usage(&self, meters: Arc<granary_quotas::Meters>) -> BoxFuture<'static, ()> {
+        Arc::clone(&self.0).keep_storing_usage(meters)
+    }
+
     /// Deletes the labels of the saved training sets that read a group and cannot be rebuilt.
     pub fn delete_labels_of_lost_sets<'a>(&'a self, group: &'a FeatureGroup) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(self.0.delete_labels_of_lost_sets(group))

@@ -16,6 +16,8 @@ use crate::sql::Cancellation;
 
 /// The number of values that a point of a timeline has for each feature.
 const TIMELINE_VALUES: usize = 4;
+/// Takes the place of the name of a service that the caller may not describe.
+pub(super) const ANOTHER_SERVICE: &str = "(another service)";
 
 /// A profile that can be cached for all callers, because reading it takes a caller. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -152,7 +154,7 @@ fn restrict_profile(
         let Some((name, _)) = service.split_once('@') else { continue };
         let may_describe = || caller.may(Action::DescribeFeatureService, Resource::Service(name)).unwrap_or(false);
         if !*is_known.entry(name.to_owned()).or_insert_with(may_describe) {
-            "(another service)".clone_into(service);
+            ANOTHER_SERVICE.clone_into(service);
         }
     }
     if hidden.is_empty() {

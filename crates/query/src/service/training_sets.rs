@@ -24,7 +24,7 @@ use super::{Inner, Outcome, QueryFuture, ResponseSender};
 use crate::Error;
 use crate::joins::{
     JoinPlan, JoinedGroup, PointInTimeJoinExec, ResultColumns, Samples, column_indexes, joined_groups, joins_of,
-    statement_of,
+    note_uses, statement_of,
 };
 use crate::spool::{Spool, SpooledRows, decode, next_message};
 use crate::sql::{Cancellation, Session};
@@ -136,6 +136,7 @@ impl Inner {
         if let Some(save) = &options.save {
             self.check_new_set(caller, save).await?;
         }
+        note_uses(&session, &options, &groups);
         let statement = statement_of(session.access().visible(), &options);
         Ok(PreparedJoin { method, caller: caller.for_job()?, session, options, groups, statement })
     }

@@ -100,6 +100,7 @@ impl Session {
 
     /// Starts a plan.
     pub(crate) fn execute(&self, plan: Arc<dyn ExecutionPlan>) -> Result<SendableRecordBatchStream, Error> {
+        self.tables.count_uses();
         Ok(execute_stream(plan, self.context.task_ctx())?)
     }
 
@@ -141,6 +142,7 @@ impl Session {
     async fn plan(&self, sql: &str) -> Result<DataFrame, Error> {
         let _memory = self.planning.reserve(sql, &self.context.runtime_env().memory_pool)?;
         let mut statement = statements::parse(sql)?;
+        self.tables.uses.lock().add_statement(&mut statement);
         self.tables.prepare_for(sql);
         let mut state = self.context.state();
         time_travel::resolve(&state, &mut statement)?;
@@ -155,6 +157,7 @@ impl Session {
         let now = state.execution_props().query_execution_start_time;
         let now_ns = now.and_then(|now| now.timestamp_nanos_opt()).expect("a session's state has its start time");
         for view in &views {
+            self.tables.uses.lock().add_table(view, false);
             Box::pin(rewrite::views::check_history(self, view, now_ns)).await?;
         }
         Ok(self.context.execute_logical_plan(plan).await?)
@@ -165,7 +168,7 @@ impl Session {
         self.context.state()
     }
 
-    pub(super) fn tables(&self) -> &QueryTables {
+    pub(crate) fn tables(&self) -> &QueryTables {
         &self.tables
     }
 

@@ -13,6 +13,7 @@ mod checked_imports;
 pub(crate) mod computed_column;
 pub(crate) mod event_table;
 pub(crate) mod file_columns;
+pub(crate) mod history_uses;
 mod imported_rows;
 pub(crate) mod information_schema;
 pub(crate) mod open_tables;

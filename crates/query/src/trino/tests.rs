@@ -16,7 +16,7 @@ use crate::sql::rewrite::duplicate_columns;
 use crate::sql::{Dialect, workarounds};
 
 async fn run(context: &SessionContext, sql: &str) -> Result<(SendableRecordBatchStream, SchemaRef), Error> {
-    super::run(context, sql, &|_| Ok(())).await
+    super::run(context, sql, &Default::default(), &|_| Ok(())).await
 }
 
 fn context() -> SessionContext {

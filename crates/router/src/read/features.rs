@@ -233,6 +233,7 @@ impl Router {
         let mut batch = BatchRead { response_size: Some(size), ..BatchRead::new(self, consistency) };
         add_keys(&mut batch, keys, selected, service.as_ref())?;
         batch.run_metered(self, timeout).await?;
+        batch.count_uses(self, service.as_ref());
         let (now_nanos, session) = (self.context.runtime.now_nanos(), std::mem::take(&mut batch.session));
         let cut_off = at.unwrap_or(CutOff::now(now_nanos));
         let (mut results, mut selections) = (batch.results(), Vec::with_capacity(selected.len()));

@@ -16,7 +16,8 @@ use granary_catalog::CatalogView;
 use granary_placement::SLOT_COUNT;
 use granary_proto::internal::shard_list_response::Result as Response;
 use granary_proto::internal::{OwnedSlots, Projection, RecordPosition, ShardListRequest, ShardListed};
-use granary_quotas::Rate;
+use granary_proto::v1::PrincipalUsage;
+use granary_quotas::{GroupUse, Rate};
 use granary_shard_client::{Deadline, ReplicaCallError, ReplicaPolicy, TIMED_OUT, not_leader};
 use granary_types::{Epoch, Error, ErrorKind, FeatureGroup, FeatureGroupId, ShardId, Slot};
 
@@ -148,7 +149,8 @@ impl Router {
             }
             resolve_projection(&self.caller, group, &hidden, features)
         };
-        let GroupProjection { group, projection } = self.resolve(Action::ListRecords, &command.group, resolve).await?;
+        let GroupProjection { group, projection, named } =
+            self.resolve(Action::ListRecords, &command.group, resolve).await?;
         if command.after.as_ref().is_some_and(|after| after.group != group.id) {
             return Err(Error::invalid("the token belongs to the listing of another feature group"));
         }
@@ -176,6 +178,11 @@ impl Router {
         }
         if let Some(principal) = self.caller.meter() {
             principal.charge(Rate::Reads, records, bytes, now);
+            if listing.rows.is_some() && !response.records.is_empty() {
+                let used =
+                    GroupUse::without_features(listing.group.id, PrincipalUsage::READ, response.records.len() as u64);
+                principal.count_use(GroupUse { features: named.as_ref().map(|it| it.ordinals.as_slice()), ..used });
+            }
         }
         Ok(response)
     }

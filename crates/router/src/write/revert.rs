@@ -121,7 +121,7 @@ impl Router {
         let _permit = self.context.admit_keys(identifiers.len())?;
         let mut batch = BatchRead::new(self, Consistency::Linearizable);
         let projection = Some(Arc::new(Projection { ordinals: vec![group.record_identifier.0.into()] }));
-        batch.add_entry(Some(GroupProjection { group: Arc::clone(group), projection }));
+        batch.add_entry(Some(GroupProjection { group: Arc::clone(group), projection, named: None }));
         for (index, key) in RequestedKey::all(identifiers, Some(group)).enumerate() {
             batch.add(0, index, key);
         }

@@ -22,6 +22,7 @@ use tokio::sync::{Mutex as AsyncMutex, MutexGuard as AsyncMutexGuard};
 
 use super::event_table::{EventSource, EventTable, Reading};
 use super::file_columns::{FileMetadata, may_use_file_columns};
+use super::history_uses::HistoryUses;
 use super::imported_rows::{self, Imports};
 use super::permitted_columns::PermittedColumns;
 use super::statistics::StatisticsTable;
@@ -190,6 +191,7 @@ pub(crate) struct QueryTables {
     /// Whether the tables have the hidden columns of [`FileMetadata`].
     with_file_columns: AtomicBool,
     opened: AsyncMutex<Opened>,
+    pub(crate) uses: Mutex<HistoryUses>,
 }
 
 type Opened = HashMap<TableKey, Scannable>;
@@ -212,8 +214,8 @@ impl fmt::Debug for QueryTables {
 
 impl QueryTables {
     pub(crate) fn new(tables: Arc<OpenTables>, access: GroupAccess, state: TypeErased<Arc<SessionState>>) -> Self {
-        let (restricted, with_file_columns, opened) = Default::default();
-        Self { tables, access, restricted, state, with_file_columns, opened }
+        let (restricted, with_file_columns, opened, uses) = Default::default();
+        Self { tables, access, restricted, state, with_file_columns, opened, uses }
     }
 
     pub(crate) fn access(&self) -> &GroupAccess {
@@ -284,6 +286,9 @@ impl QueryTables {
     /// Those of [`Self::open_scannable`].
     pub(crate) fn open_named<'a>(&'a self, group: &'a Arc<FeatureGroup>, name: TableName<'_>) -> TableFuture<'a> {
         let TableName { content, as_of, .. } = name;
+        if !matches!(content, Content::Versions | Content::Statistics) {
+            self.uses.lock().add_table(group, content == Content::RawRows);
+        }
         Box::pin(async move {
             match (content, as_of) {
                 (Content::Rows, _) => Ok(self.open_valid_rows(group, as_of).await?.provider),
@@ -379,6 +384,11 @@ impl QueryTables {
         let caller = self.access.caller();
         authorize_files(caller, group)?;
         Err(caller.refuse(Action::ReadHistory, Resource::Group(group), "EXPLAIN needs every column of its table"))
+    }
+
+    /// Counts what was planned since the last call as the caller's use of the groups.
+    pub(crate) fn count_uses(&self) {
+        std::mem::take(&mut *self.uses.lock()).count(self.access.caller());
     }
 
     /// Converts an error about an unknown column to a refusal, if the column is a hidden feature.
