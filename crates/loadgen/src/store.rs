@@ -44,6 +44,8 @@ pub enum ReadApi {
     /// `GetFeatures`: one typed list per feature.
     #[default]
     Columns,
+    /// The same, of a feature service that has the workload's features.
+    Service,
     /// `BatchGetRecord`: names and texts for each record.
     Records,
 }
@@ -98,6 +100,10 @@ impl Store {
     /// The full name of a feature group of the workload.
     pub fn group_name(&self, group: usize) -> String {
         format!("{}-{}", self.settings.prefix, self.workload.groups[group].name)
+    }
+
+    fn service_name(&self) -> String {
+        format!("{}-{}", self.settings.prefix, self.workload.id)
     }
 
     /// Numbers that identify the keys of an operation, for the checksum of a run.

@@ -70,7 +70,7 @@ def test_a_seed_is_a_schedule_with_its_keys(server):
     assert skewed["schedule_checksum"] != first["schedule_checksum"]
 
 
-@pytest.mark.parametrize("shape", ["columns", "records"])
+@pytest.mark.parametrize("shape", ["columns", "service", "records"])
 def test_a_closed_loop_keeps_some_under_way(server, shape):
     document = bench(server, "W6", *SMALL, "--in-flight", "4", "--consistency", "eventual", "--shape", shape)
     check(document)

@@ -6,14 +6,14 @@ use std::time::Duration;
 use futures::{StreamExt, TryStreamExt, stream};
 use granary_proto::convert::{kind_of_code, kind_of_status};
 use granary_proto::v1::{
-    BatchWriteRecordRequest, CreateFeatureGroupRequest, DescribeFeatureGroupRequest, Feature, FeatureGroup,
-    OfflineConfig, OnlineConfig, UpdateTagsRequest,
+    BatchWriteRecordRequest, CreateFeatureGroupRequest, CreateFeatureServiceRequest, DescribeFeatureGroupRequest,
+    Feature, FeatureGroup, OfflineConfig, OnlineConfig, UpdateTagsRequest,
 };
 use granary_runtime::Backoff;
 use granary_types::{Error, ErrorKind};
 use tonic::Status;
 
-use super::Store;
+use super::{ReadApi, Store};
 use crate::workload::{EVENT_TIME, IDENTIFIER};
 
 /// Approximate size of the values in one request, far below a router's limit.
@@ -30,8 +30,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(2);
 const LOADED: &str = "bench-loaded";
 
 impl Store {
-    /// Creates the groups that are missing. Returns for each group the number of records that it needs, and how many of
-    /// them an earlier run has loaded.
+    /// Creates the groups and the service that are missing. Returns for each group the number of records that it needs, and how
+    /// many of them an earlier run has loaded.
     ///
     /// # Errors
     /// `Invalid` if a group with this name has another schema; the error of the server.
@@ -49,7 +49,19 @@ impl Store {
             let entities = self.workload.groups[index].entities;
             fillings.push(GroupLoad { group: index, name: request.name, entities, loaded });
         }
+        if self.settings.read_api == ReadApi::Service {
+            self.create_service().await?;
+        }
         Ok(fillings)
+    }
+
+    async fn create_service(&self) -> Result<(), Error> {
+        let (name, description) = (self.service_name(), format!("created by granary bench {}", self.workload.id));
+        let request = CreateFeatureServiceRequest { name, selections: self.selections(), description };
+        match self.client().create_feature_service(request).await {
+            Err(status) if kind_of_status(&status) != ErrorKind::InUse => Err(error(&status)),
+            _ => Ok(()),
+        }
     }
 
     pub(super) async fn describe(&self, name: &str) -> Result<FeatureGroup, Error> {

@@ -23,8 +23,11 @@ impl Store {
         let features: Vec<_> = keys.iter().enumerate().map(|(part, _)| self.features_expected(part)).collect();
         let consistency = Some(self.settings.consistency.clone());
         match self.settings.read_api {
-            ReadApi::Columns => {
-                let request = GetFeaturesRequest { consistency, ..get_features_request(&keys) };
+            api @ (ReadApi::Columns | ReadApi::Service) => {
+                let mut request = GetFeaturesRequest { consistency, ..get_features_request(&keys) };
+                if api == ReadApi::Service {
+                    (request.feature_service, request.selections) = (self.service_name(), Vec::new());
+                }
                 let answer = self.client().get_features(request).await.map_err(|status| failure(&status))?;
                 check_columns(&keys, &features, &answer.into_inner())
             }
@@ -34,6 +37,11 @@ impl Store {
                 check(&keys, &features, &answer.into_inner())
             }
         }
+    }
+
+    /// What each read selects.
+    pub(super) fn selections(&self) -> Vec<FeatureSelection> {
+        get_features_request(&self.record_keys(0)).selections
     }
 
     fn record_keys(&self, number: u64) -> Vec<RecordKeys> {
@@ -49,7 +57,7 @@ impl Store {
 
     /// The number of features that each record of a part must have. By column, a whole group lacks the identifier.
     fn features_expected(&self, part: usize) -> usize {
-        let own_features = OWN_FEATURES - usize::from(matches!(self.settings.read_api, ReadApi::Columns));
+        let own_features = OWN_FEATURES - usize::from(self.settings.read_api != ReadApi::Records);
         match self.projections[part].len() {
             0 => self.workload.groups[self.workload.read_parts[part].group].feature_count() as usize + own_features,
             named => named,

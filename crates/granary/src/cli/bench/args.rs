@@ -127,6 +127,8 @@ pub(crate) enum ShapeArg {
     /// GetFeatures, with a typed list for each feature
     #[default]
     Columns,
+    /// The same through a feature service, such as bench-W1, which is created if it is missing
+    Service,
     /// BatchGetRecord, with names and texts for each record
     Records,
 }
@@ -135,6 +137,7 @@ impl ShapeArg {
     pub(super) fn read_api(self) -> ReadApi {
         match self {
             Self::Columns => ReadApi::Columns,
+            Self::Service => ReadApi::Service,
             Self::Records => ReadApi::Records,
         }
     }
@@ -142,6 +145,7 @@ impl ShapeArg {
     pub(super) fn name(self) -> &'static str {
         match self {
             Self::Columns => "columns",
+            Self::Service => "service",
             Self::Records => "records",
         }
     }
