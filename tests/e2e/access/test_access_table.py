@@ -314,9 +314,9 @@ def unchanged(cluster):
         lists = [admin.call(method) for method in ("ListFeatureGroups", "ListFeatureServices", "ListPolicies")]
         lists += [{**key, "last_used_at_ms": None} for key in admin.call("ListAccessKeys")["keys"]]
         # The compactor maintains the groups' own files, their statistics and the backup at any time.
-        # It also copies the catalog, which records the first use of a key.
+        # It also copies the catalog, which records the first use of a key. The query service stores the usage of earlier tests.
         files = [path for path in (cluster.directory / "lake").rglob("*") if not {"offline-store", "statistics", "backup", "catalog"} & {*path.parts}]
-        files = {path: path.is_file() and path.read_bytes() for path in files}
+        files = {path: path.is_file() and path.read_bytes() for path in files if path.name.split("#")[0] != "usage"}
         return lists, files, list(admin.stream("ScanRecords", [GROUP])), node.call("DescribeCluster").get("paused")
 
     before = state()
