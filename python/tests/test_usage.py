@@ -59,8 +59,8 @@ def test_named_features_are_read_also_if_whole_rows_are_fetched_or_a_view_has_mo
     sums = f"FEATURE VIEW {view} AS SELECT id, sum(x) OVER last ('1h') AS a, {{}}(y) OVER last ('1h') AS b FROM {got} GROUP BY id"
     store.define(f"CREATE {sums.format('sum')}; CREATE FEATURE SERVICE {service} AS SELECT {view}.a_1h")
     store.define(f"CREATE OR REPLACE {sums.format('max')}")
-    store.feature_group(scanned).put([{"id": id, "at": dt.datetime.now(dt.timezone.utc), "x": 1} for id in range(3)])
-    list(store.feature_group(scanned).scan(["x"]))
+    store.feature_group(scanned).put([{"id": id, "at": dt.datetime.now(dt.timezone.utc), "x": 1, "y": 2} for id in range(3)])
+    store.feature_group(scanned).scan(["x"])
     store.feature_group(got).get(1, features=["x", "y"])
     store.features(f"{service}@1", {"id": [1]}).arrow()
     store.sql(f"SELECT x FROM (SELECT * FROM {queried})").dicts()

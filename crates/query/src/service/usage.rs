@@ -41,7 +41,8 @@ impl Inner {
                 );
             }
             let meters = caller.meters().ok_or_else(|| ApiError::invalid("this caller has no usage"))?;
-            let reported = meters.daily_usage(named.as_ref().map(|group| group.id)).await?;
+            let only_id = named.as_ref().filter(|group| group.view_version.is_none()).map(|group| group.id);
+            let reported = meters.daily_usage(only_id).await?;
             let stored = StatisticsStore::of_cluster(&self.warehouse)?.usage().await?;
             let (catalog, now_ms) = (Arc::clone(&self.catalog.borrow()), self.runtime.now_millis());
             let summarize = move || {
