@@ -6,6 +6,9 @@ use crate::condition::Condition;
 use crate::onset::Interval;
 use crate::value::{CHARACTER_CLASSES, Property, Value};
 
+/// From 2⁵³ on, several integers are the same float, and are compared as one value.
+const EXACT_INTEGERS_END: f64 = 9_007_199_254_740_992.0;
+
 /// What follows "4% of the values". `example` is a value that meets the condition.
 pub(crate) fn predicate(property: Property, condition: Condition, example: Option<&Value<'_>>) -> String {
     let (not, no) = if condition == Condition::Equals(0.0) { ("not ", "no ") } else { ("", "") };
@@ -23,7 +26,12 @@ pub(crate) fn predicate(property: Property, condition: Condition, example: Optio
         Property::HasCharacters(class) => format!("have {no}{}{such_as}", CHARACTER_CLASSES[class]),
         Property::IsUnknown => format!("are {not}new texts{such_as}"),
         Property::Category => format!("are {text}"),
-        Property::Number => format!("are {}", compared("")),
+        Property::Number => match (condition, example) {
+            (Condition::Equals(value), Some(Value::Integer(exact))) if value.abs() >= EXACT_INTEGERS_END => {
+                format!("are about {value:.3e}, such as {exact}")
+            }
+            _ => format!("are {}", compared("")),
+        },
         Property::Length if !not.is_empty() => "are empty".to_owned(),
         Property::Length => format!("have a length {}{such_as}", compared("of ")),
         Property::Norm if !not.is_empty() => "are vectors of zeros".to_owned(),
@@ -55,6 +63,18 @@ pub(crate) fn number(value: f64) -> String {
     match value.abs() {
         0.0 | 1e-5..1e7 => (value as f32).to_string(),
         1e7..1e16 => value.to_string(),
-        _ => format!("{value:.3e}"),
+        _ => format!("{value:e}"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_rounded_number_is_not_stated_as_exact() {
+        let of_greatest = |condition| predicate(Property::Number, condition, Some(&Value::Integer(i64::MAX)));
+        assert_eq!(of_greatest(Condition::Equals(i64::MAX as f64)), "are about 9.223e18, such as 9223372036854775807");
+        assert_eq!(of_greatest(Condition::Above(2_f64.powi(60))), "are above 1.152921504606847e18");
     }
 }
