@@ -159,9 +159,15 @@ fn to_text(profile: &FeatureGroupProfile) -> String {
             &profile.expectations.iter().map(row).collect::<Vec<_>>(),
         );
     }
-    if profile.features.iter().all(|feature| feature.training_set.is_empty()) {
+    for set in &profile.lost_baselines {
+        text += &format!(
+            "\nDrift from the baseline {set} was not checked: the warehouse has lost its sample, so set another baseline.\n"
+        );
+    }
+    let has_baseline = profile.features.iter().any(|feature| !feature.training_set.is_empty());
+    if !has_baseline && profile.lost_baselines.is_empty() {
         text += "\nDrift was not checked: no service of this group has a baseline (`granary feature-service set-baseline`).\n";
-    } else if profile.features.iter().all(|feature| feature.drifts.is_empty()) {
+    } else if has_baseline && profile.features.iter().all(|feature| feature.drifts.is_empty()) {
         text += "\nDrift was not checked: it takes 100 rows in the training set, and 100 that were written or served since.\n";
     }
     if !profile.unreachable_nodes.is_empty() {
