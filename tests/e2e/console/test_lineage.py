@@ -122,3 +122,16 @@ def test_a_training_set_is_not_from_a_later_service_of_the_same_name(api):
     api.call("Define", sql=SERVICE)
     inputs = [a for a, b in pairs(api.call("GetLineage", name="march")) if b == "training-set:march"]
     assert inputs == ["group:labels", "view:cities@1", "view:ranks@1"]
+
+
+def test_a_serving_log_follows_its_service(api):
+    api.call("Define", sql="CREATE FEATURE SERVICE logged AS SELECT wages.top")
+    api.call("SetServingLog", feature_service="logged", share=1, feature_group="answers")
+    api.call("Define", sql="""CREATE FEATURE VIEW asked EVERY '7d' AS SELECT city, count(*) AS n FROM answers
+        WHERE granary_event_time >= $end - interval '7 days' GROUP BY city""")
+    path = ["group:users", "view:wages@1", "service:logged@1", "group:answers", "view:asked@1"]
+    lineage = api.call("GetLineage", name="answers")
+    assert ([node["id"] for node in lineage["nodes"]], pairs(lineage)) == (path, sorted(itertools.pairwise(path)))
+    api.call("DeleteFeatureService", name="logged")
+    api.call("Define", sql="CREATE FEATURE SERVICE logged AS SELECT wages.top")
+    assert pairs(api.call("GetLineage", name="answers")) == [("group:answers", "view:asked@1")]

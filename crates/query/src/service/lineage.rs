@@ -48,17 +48,29 @@ fn check_request(caller: &Caller, GetLineageRequest { name, kind }: &GetLineageR
 fn visible_lineage(caller: &Caller, catalog: &CatalogView, sets: &[SavedTrainingSet]) -> Result<Lineage, ApiError> {
     let mut builder = Builder::default();
     let mut groups: Vec<_> = catalog.groups_with_versions().collect();
-    // Groups stay in the order of their names. A view has a higher id than its inputs.
-    groups.sort_by_key(|group| group.view_sql().map(|_| group.id));
-    for group in groups {
-        if caller.may(Action::DescribeFeatureGroup, Resource::Group(group))? {
-            builder.add_group(group);
-        }
-    }
+    // Groups stay in the order of their names. A view has a higher id than its inputs, and a log than the inputs of its service.
+    groups.sort_by_key(|group| (group.view_sql().is_some() || group.serving_log.is_some()).then_some(group.id));
+    let (mut versions, mut logged) = (Vec::new(), HashMap::new());
     for service in catalog.services() {
         if caller.may(Action::DescribeFeatureService, Resource::Service(&service.name))? {
-            builder.add_service(service);
+            for version in &service.versions {
+                match catalog.serving_log(service, version) {
+                    Some(log) if caller.may(Action::DescribeFeatureGroup, Resource::Group(log))? => {
+                        logged.insert(log.id, (service, version));
+                    }
+                    _ => versions.push((service, version)),
+                }
+            }
         }
+    }
+    for group in groups {
+        if caller.may(Action::DescribeFeatureGroup, Resource::Group(group))? {
+            let writer = logged.get(&group.id).map(|(service, version)| builder.add_service(service, version));
+            builder.add_group(group, writer);
+        }
+    }
+    for (service, version) in versions {
+        builder.add_service(service, version);
     }
     for set in sets {
         builder.add_training_set(set);
@@ -77,7 +89,8 @@ struct Builder<'a> {
 }
 
 impl<'a> Builder<'a> {
-    fn add_group(&mut self, group: &FeatureGroup) {
+    /// `writer` is the node of the service whose serving log the group is.
+    fn add_group(&mut self, group: &FeatureGroup, writer: Option<usize>) {
         let (prefix, inputs) = match (&group.view, &group.schedule) {
             (Some(view), _) => ("view", vec![view.source.0]),
             (_, Some(view)) => ("view", view.direct_inputs().map(|input| input.group.0).collect()),
@@ -89,21 +102,21 @@ impl<'a> Builder<'a> {
             owner: group.tags.get("owner").cloned().unwrap_or_default(),
             ..new_node(LineageNode::kind_of(group), &group.name)
         };
-        let index = self.add(prefix, node, self.nodes_of(inputs));
+        let index = self.add(prefix, node, self.nodes_of(inputs).into_iter().chain(writer).collect());
         self.groups.insert(group.id.0, index);
     }
 
-    fn add_service(&mut self, service: &'a FeatureService) {
-        for version in &service.versions {
-            let node = LineageNode {
-                version: version.version,
-                is_current: version.version == service.current,
-                owner: service.tags.get("owner").cloned().unwrap_or_default(),
-                ..new_node(LineageNode::SERVICE, &service.name)
-            };
-            let index = self.add("service", node, self.nodes_of(groups_of(version)));
-            self.services.insert((service.name.clone(), version.version), (index, version));
-        }
+    /// Returns the index of the version's node.
+    fn add_service(&mut self, service: &FeatureService, version: &'a ServiceVersion) -> usize {
+        let node = LineageNode {
+            version: version.version,
+            is_current: version.version == service.current,
+            owner: service.tags.get("owner").cloned().unwrap_or_default(),
+            ..new_node(LineageNode::SERVICE, &service.name)
+        };
+        let index = self.add("service", node, self.nodes_of(groups_of(version)));
+        self.services.insert((service.name.clone(), version.version), (index, version));
+        index
     }
 
     /// A set reads the groups of its labels, and its service. If the graph lacks that service, the set reads what it has
