@@ -419,7 +419,10 @@ impl UserTables for Glue {
         self.authorize(Action::GlueGetTable, &[&database, &name])?;
         let unreadable = |why| Error::invalid(format!("table {database}.{name} cannot be read: {why}"));
         let (table, location) = self.to_user_table(&table).map_err(unreadable)?;
-        Ok(Some(UserTable { files: self.objects().table_files(&location).await?, ..table }))
+        let objects = self.objects();
+        let files = objects.table_files(&location).await?;
+        objects.count_read(&table.directory);
+        Ok(Some(UserTable { files, ..table }))
     }
 
     async fn check_unambiguous(&self, database: &str, name: &str) -> Result<(), Error> {

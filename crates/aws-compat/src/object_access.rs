@@ -11,13 +11,13 @@
 //! file systems do.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use granary_auth::{Action, Caller, Resource};
 use granary_catalog::CatalogView;
-use granary_query::{authorize_files, may_read_files};
+use granary_query::{authorize_files, count_file_read, may_read_files};
 use granary_types::names::fold_case;
 use granary_types::{Error, ErrorKind, FeatureGroup};
 use object_store::ObjectMeta;
@@ -36,15 +36,21 @@ pub(crate) struct ObjectAccess {
     caller: Caller,
     documents: Documents,
     paths: Arc<ObjectPaths>,
-    /// The groups, including deleted ones whose name was not used again, by their directories without case. `None` if the
-    /// caller may do everything.
-    groups: Option<HashMap<String, Vec<Arc<FeatureGroup>>>>,
+    catalog: Arc<CatalogView>,
+    groups: OnceLock<GroupsByDirectory>,
 }
 
+/// The groups, including deleted ones whose name was not used again, by their directories without case.
+type GroupsByDirectory = HashMap<String, Vec<Arc<FeatureGroup>>>;
+
 impl ObjectAccess {
-    pub(crate) fn new(caller: Caller, catalog: &CatalogView, documents: Documents, paths: Arc<ObjectPaths>) -> Self {
-        let groups = (!caller.is_unrestricted()).then(|| groups_by_directory(catalog, &paths));
-        Self { caller, documents, paths, groups }
+    pub(crate) fn new(
+        caller: Caller,
+        catalog: Arc<CatalogView>,
+        documents: Documents,
+        paths: Arc<ObjectPaths>,
+    ) -> Self {
+        Self { caller, documents, paths, catalog, groups: OnceLock::new() }
     }
 
     pub(crate) fn caller(&self) -> &Caller {
@@ -131,6 +137,23 @@ impl ObjectAccess {
         Ok(Some(files))
     }
 
+    /// Counts a read of an object, or of all objects below a directory, in the usage of the groups whose files that reaches.
+    pub(crate) fn count_read(&self, path: &str) {
+        let path = fold_case(path);
+        let is_within = |inner: &str, outer: &str| {
+            inner.strip_prefix(outer).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
+        };
+        for (directory, groups) in self.groups() {
+            if is_within(&path, directory) || is_within(directory, &path) {
+                groups.iter().for_each(|group| count_file_read(&self.caller, group));
+            }
+        }
+    }
+
+    fn groups(&self) -> &GroupsByDirectory {
+        self.groups.get_or_init(|| groups_by_directory(&self.catalog, &self.paths))
+    }
+
     /// The groups whose directories contain a path; one can be inside another.
     ///
     /// `None` in the directory of any other group. An unknown group may be newer than this process's catalog, be created
@@ -138,10 +161,12 @@ impl ObjectAccess {
     /// not have.
     fn groups_of(&self, path: &Path) -> Option<Vec<&Arc<FeatureGroup>>> {
         let mut found = Vec::new();
-        let Some(groups) = &self.groups else { return Some(found) };
+        if self.caller.is_unrestricted() {
+            return Some(found);
+        }
         let path = fold_case(path.as_ref());
         for end in path.match_indices('/').map(|(at, _)| at).chain([path.len()]) {
-            match groups.get(&path[..end]) {
+            match self.groups().get(&path[..end]) {
                 Some(groups) => found.extend(groups),
                 None if is_group_directory(&path[..end]) => return None,
                 None => {}
@@ -165,8 +190,8 @@ pub(crate) fn arn(bucket: &str, key: &str) -> String {
 }
 
 /// The directory of a group has its table in `data`, and Iceberg's `metadata`.
-fn groups_by_directory(catalog: &CatalogView, paths: &ObjectPaths) -> HashMap<String, Vec<Arc<FeatureGroup>>> {
-    let mut groups: HashMap<_, Vec<_>> = HashMap::new();
+fn groups_by_directory(catalog: &CatalogView, paths: &ObjectPaths) -> GroupsByDirectory {
+    let mut groups = GroupsByDirectory::new();
     let superseded = catalog.superseded_groups();
     for group in catalog.groups_with_deleted().filter(|group| !superseded.contains(&group.id)) {
         let url = paths.warehouse().table_url(group).ok();

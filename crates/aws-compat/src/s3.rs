@@ -292,7 +292,7 @@ impl S3 {
 
     pub(crate) async fn handle(&self, caller: Caller, call: Call) -> Response<Body> {
         let head = call.method == Method::HEAD;
-        let access = ObjectAccess::new(caller, &self.query.catalog(), self.documents.clone(), Arc::clone(&self.paths));
+        let access = ObjectAccess::new(caller, self.query.catalog(), self.documents.clone(), Arc::clone(&self.paths));
         let answered = match self.settings.s3_enabled {
             true => match Request::of(access, call) {
                 Ok(request) => self.run(request).await,

@@ -4,7 +4,7 @@ use crate::v1::{FeatureUsage, GroupUsage, PrincipalUsage};
 
 impl GroupUsage {
     /// The counts of all principals, for each of [`PrincipalUsage::KINDS`].
-    pub fn totals(&self) -> [u64; 5] {
+    pub fn totals(&self) -> [u64; 6] {
         PrincipalUsage::KINDS.map(|kind| self.principals.iter().filter(|it| it.kind == kind).map(|it| it.count).sum())
     }
 
@@ -31,10 +31,12 @@ impl PrincipalUsage {
     pub const QUERY: &str = "query";
     /// Point-in-time joins.
     pub const JOIN: &str = "join";
+    /// Reads of the Parquet files: requests of the S3 API, and statements with an external table.
+    pub const FILE: &str = "file";
     /// In the order in which they are listed.
-    pub const KINDS: [&str; 5] = [Self::READ, Self::WRITE, Self::LOAD, Self::QUERY, Self::JOIN];
+    pub const KINDS: [&str; 6] = [Self::READ, Self::WRITE, Self::LOAD, Self::QUERY, Self::JOIN, Self::FILE];
     /// The titles of the counts of [`Self::KINDS`].
-    pub const TITLES: [&str; 5] = ["Records read", "Records written", "Rows loaded", "Queries", "Joins"];
+    pub const TITLES: [&str; 6] = ["Records read", "Records written", "Rows loaded", "Queries", "Joins", "File reads"];
 }
 
 impl FeatureUsage {

@@ -4,6 +4,8 @@ use std::sync::Arc;
 
 use granary_auth::{Action, Caller, Resource};
 use granary_catalog::CatalogView;
+use granary_proto::v1::PrincipalUsage;
+use granary_quotas::GroupUse;
 use granary_types::computed::without_version;
 use granary_types::{Error, FeatureGroup};
 
@@ -80,6 +82,13 @@ pub fn authorize_files(caller: &Caller, group: &Arc<FeatureGroup>) -> Result<(),
         message: format!("{}; the group's files and their statistics need every feature", error.message),
         ..error
     })
+}
+
+/// Counts a read of a group's files in the group's usage, as a read of all features.
+pub fn count_file_read(caller: &Caller, group: &FeatureGroup) {
+    if let Some(meter) = caller.meter() {
+        meter.count_use(GroupUse { features: None, ..GroupUse::without_features(group.id, PrincipalUsage::FILE, 1) });
+    }
 }
 
 /// Like [`authorize_files`], for filtering a list.

@@ -37,7 +37,7 @@ mod temp_files;
 mod trim_watermarks;
 pub mod trino;
 
-pub use access::{GroupAccess, authorize_files, may_read_files};
+pub use access::{GroupAccess, authorize_files, count_file_read, may_read_files};
 pub use datafusion::execution::memory_pool::MemoryReservation;
 pub use definitions::{SqlEngine, duration_literal, identifier, string_literal};
 pub use delta_source::DeltaSource;

@@ -159,6 +159,33 @@ def test_awswrangler_writes_a_table(environment, server):
     wr.catalog.delete_database(database)
 
 
+def test_reads_of_the_files_are_in_the_usage_of_their_group(server, control, glue):
+    athena, s3, name = server.client("athena"), server.client("s3"), f"Files-{time.time_ns()}"
+    create_users(control, name)
+    put = record(user_id="u1", trips="1", event_time="2024-01-31T08:30:00Z")
+    server.client("sagemaker-featurestore-runtime").put_record(FeatureGroupName=name, Record=put)
+    server.output("sql", "SELECT 1", "--wait")
+    location = control.describe_feature_group(FeatureGroupName=name)["OfflineStoreConfig"]["S3StorageConfig"]["ResolvedOutputS3Uri"]
+    bucket, prefix = location.removeprefix("s3://").split("/", 1)
+    keys = [it["Key"] for it in s3.list_objects_v2(Bucket=bucket, Prefix=prefix)["Contents"]]
+    [file] = [key for key in keys if key.endswith(".parquet")]
+    for key in keys:
+        s3.get_object(Bucket=bucket, Key=key)["Body"].read()
+    s3.copy_object(Bucket="athena-results", Key="copy.parquet", CopySource=f"{bucket}/{file}")
+    table = table_input("files")
+    table["StorageDescriptor"] |= {
+        "Columns": [{"Name": "trips", "Type": "bigint"}], "Location": f"s3://{bucket}/{file.rsplit('/', 1)[0]}/",
+        "InputFormat": "org.apache.hadoop.hive.ql.io.parquet.MapredParquetInputFormat",
+        "SerdeInfo": {"SerializationLibrary": "org.apache.hadoop.hive.ql.io.parquet.serde.ParquetHiveSerDe"}}
+    glue.create_table(DatabaseName="default", TableInput=table)
+    assert run(athena, s3, "SELECT trips FROM files", database="default") == '"trips"\n"1"\n'
+    glue.delete_table(DatabaseName="default", Name="files")
+
+    usage = lambda: server.granary("feature-group", "usage", name)
+    wait_until(lambda: [it["count"] for it in usage()["principals"] if it["kind"] == "file"] == [3], 30, "three reads", pause=0.3)
+    assert {it["state"] for it in usage()["features"]} == {"not named"}
+
+
 def test_tables_made_of_queries(server):
     athena, s3 = server.client("athena"), server.client("s3")
     name = f"ctas_{time.time_ns()}"

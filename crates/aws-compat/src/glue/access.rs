@@ -22,7 +22,7 @@ impl Glue {
 
     /// The caller's permissions on objects.
     pub(crate) fn objects(&self) -> ObjectAccess {
-        ObjectAccess::new(self.caller.clone(), &self.query.catalog(), self.documents.clone(), Arc::clone(&self.paths))
+        ObjectAccess::new(self.caller.clone(), self.query.catalog(), self.documents.clone(), Arc::clone(&self.paths))
     }
 
     /// Refuses the table of a feature group that the caller does not see.

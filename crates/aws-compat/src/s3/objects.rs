@@ -102,6 +102,7 @@ impl S3 {
         let range = parse_range(request.header("range"), meta.size)?;
         let options = GetOptions { range: range.clone().map(Into::into), ..GetOptions::default() };
         let found = self.documents.store().get_opts(&path, options).await?;
+        count_if_rows(request, &path);
         // If the object was replaced in the meantime, the headers must describe the bytes that are sent.
         let (meta, attributes) = if found.meta.size == meta.size && found.meta.last_modified == meta.last_modified {
             (meta, attributes)
@@ -198,6 +199,7 @@ impl S3 {
         }
         // Streamed instead of copied by the store, so that it is durable on a local disk.
         let md5 = self.write_all(&to, std::slice::from_ref(&from)).await?;
+        count_if_rows(request, &from);
         let replaced = request.header("x-amz-metadata-directive").is_some_and(|directive| directive == "REPLACE");
         let attributes = if replaced {
             requested_attributes(request, &md5, old.crc32)?
@@ -211,6 +213,13 @@ impl S3 {
             xml.text("LastModified", meta.last_modified.to_rfc3339_opts(SecondsFormat::Millis, true));
         });
         Ok(xml.respond(StatusCode::OK))
+    }
+}
+
+/// Counts the read of an object in the usage of its group, unless the object is a part of a table's log or metadata.
+fn count_if_rows(request: &Request, path: &Path) {
+    if path.extension() == Some("parquet") && path.parts().all(|part| part.as_ref() != "_delta_log") {
+        request.access.count_read(path.as_ref());
     }
 }
 
