@@ -24,7 +24,7 @@ class Skew:
         compared_rows: The rows that were compared.
         differing_rows: Those of them that differed.
         causes: The number of rows by cause, the most frequent first. The causes are `late_data`, `correction`,
-            `lagging_view`, `stale_replica`, `future_event`, `one_store` and `other`.
+            `lagging_view`, `purge_or_lag`, `stale_replica`, `future_event`, `one_store` and `other`.
         examples: By cause, the `log_id` of one such row in the serving log.
     """
 

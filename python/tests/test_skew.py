@@ -96,6 +96,41 @@ def test_a_log_has_what_was_served_and_nothing_differs_by_itself(store: granary.
     assert causes_by_feature(late) == {"spent_24h": {"late_data": 2}}
 
 
+def test_a_window_tells_late_events_from_corrections_and_purges(store: granary.DevStore, new_name: NewName) -> None:
+    source, view, service, began = new_name("sales"), new_name("turnover"), new_name("shops"), now()
+    store.define(f"""
+        CREATE FEATURE GROUP {source} (sale String KEY, at Timestamp EVENT TIME, shop String, amount Integral);
+        CREATE FEATURE VIEW {view} AS SELECT shop, sum(amount) OVER last ('2h', '24h') AS sold FROM {source} GROUP BY shop;
+        CREATE FEATURE SERVICE {service} AS SELECT {view}.sold_2h, {view}.sold_24h, 2 * {view}.sold_24h AS doubled""")
+    sales = store.feature_group(source)
+
+    def put(sale: str, shop: str, amount: int, hours: int = 1) -> None:
+        sales.put({"sale": sale, "at": began - hours * HOUR, "shop": shop, "amount": amount}, wait_for_views=True)
+
+    shops = ["late", "late_twice", "rewritten", "deleted", "moved_from", "moved_to", "both", "purged", "same"]
+    for shop in shops:
+        put(shop, shop, 10)
+    store.set_serving_log(service, 1.0)
+    store.features(service, {"shop": shops}).arrow()
+    put("new", "late", 1)
+    put("newer", "late_twice", 1)
+    put("newer", "late_twice", 2)
+    put("rewritten", "rewritten", 11)
+    sales.delete("deleted", began - HOUR)
+    put("moved_from", "moved_to", 10)
+    put("both", "both", 11)
+    put("old", "both", 1, hours=5)
+    put("same", "same", 10)
+
+    report = store.measure_skew(service)
+    long_window = {"late_data": 3, "correction": 4}
+    expected = {"sold_2h": {"late_data": 2, "correction": 5}, "sold_24h": long_window, "doubled": long_window}
+    assert causes_by_feature(report) == expected
+    sales.purge(["purged"])
+    with_purge = {name: causes | {"purge_or_lag": 1} for name, causes in expected.items()}
+    assert causes_by_feature(store.measure_skew(service, until=report.until)) == with_purge
+
+
 def test_labels_join_the_log_by_the_identifier_of_the_prediction(store: granary.DevStore, users: granary.FeatureGroup, new_name: NewName) -> None:
     service = new_name("waiting")
     store.define(f"CREATE FEATURE SERVICE {service} (payment String) AS SELECT {users.name}.trips, length(request.payment) AS n")

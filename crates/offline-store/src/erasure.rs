@@ -40,6 +40,8 @@ pub use file_names::RemainingFile;
 
 /// The application transaction whose version is the table version of the last erasure.
 pub(crate) const TRANSACTION: &str = "granary.erasure";
+/// The application transaction whose version is the time of the last erasure, in microseconds.
+const TIME_TRANSACTION: &str = "granary.erasedAt";
 /// The number of files that are searched at the same time.
 const FILES_IN_FLIGHT: usize = 8;
 
@@ -130,6 +132,14 @@ impl OfflineTable {
     /// [`Error::Table`].
     pub fn last_erasure(&self) -> BoxFuture<'_, Result<Option<u64>, Error>> {
         Box::pin(async move { Ok(self.transaction_version(TRANSACTION).await?.map(i64::cast_unsigned)) })
+    }
+
+    /// When the [last erasure](Self::last_erasure) was committed, in microseconds since the Unix epoch.
+    ///
+    /// # Errors
+    /// [`Error::Table`].
+    pub fn erased_at_us(&self) -> BoxFuture<'_, Result<Option<i64>, Error>> {
+        Box::pin(self.transaction_version(TIME_TRANSACTION))
     }
 
     /// Whether the log has files from before the last erasure, which has then not ended, or a backup was copied over the table.
@@ -266,7 +276,8 @@ impl OfflineTable {
         let (attempts, before) = (self.warehouse.settings().commit_attempts_max, self.version());
         for _ in 0..attempts {
             let fence = Action::Txn(Transaction::new(TRANSACTION, (self.version() + 1).cast_signed()));
-            self.try_commit_witnessed(vec![fence], DeltaOperation::Delete { predicate: None }).await?;
+            let time = Action::Txn(Transaction::new(TIME_TRANSACTION, self.warehouse.runtime().now_micros()));
+            self.try_commit_witnessed(vec![fence, time], DeltaOperation::Delete { predicate: None }).await?;
             if let Some(version) = self.last_erasure().await?.filter(|version| *version > before) {
                 return Ok(version);
             }

@@ -231,6 +231,8 @@ pub(crate) struct JoinSpec {
     look_back_seconds: Option<u64>,
     /// Ignores events that were written after the row's cut-off.
     only_written_by_cut_off: bool,
+    /// With `only_written_by_cut_off`, a window view then only ignores the corrections of the events that were known.
+    windows_include_late_events: bool,
     /// Also joins records that had expired at the row's cut-off.
     ignores_ttl: bool,
     /// The name of the feature group and what retention has removed from its table, if anything.
@@ -252,12 +254,18 @@ impl JoinedGroup {
             features: columns.iter().copied().map(JoinedFeature::as_is).collect(),
             look_back_seconds: None,
             only_written_by_cut_off: false,
+            windows_include_late_events: false,
             ignores_ttl: false,
             removed: None,
             updates: None,
             signature: Signature::default(),
         };
         Self { group: Arc::clone(group), as_of: None, spec }
+    }
+
+    /// Lets a join of what was known at the cut-off also count the events that arrived later, if the group is a window view.
+    pub(crate) fn include_late_events_in_windows(&mut self) {
+        self.spec.windows_include_late_events = true;
     }
 
     /// The same join, which adds only the event time of each record, as the column `output`. Not for a window view. In a

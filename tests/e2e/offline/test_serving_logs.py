@@ -1,13 +1,15 @@
-"""Serving logs where they meet purges, permissions, restarts and outages. `python/tests/test_skew.py` has their values."""
+"""Serving logs where they meet purges, permissions, restarts, outages and moves. `python/tests/test_skew.py` has their values."""
 
 import json
 import os
+import time
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 
 from file_search import OTHER, PERSON, SECRET, files_with
-from secured import Cluster
-from servers import wait_until
+from secured import Cluster, Identity
+from servers import paused, wait_until
 
 POLICY = """
 permit (principal in Role::"staff", action, resource);
@@ -39,8 +41,13 @@ def put(cluster, group, id, note, day=1):
     cluster.online.call("PutRecord", feature_group=group, record=[{"name": name, "value": {"text": it}} for name, it in values.items()])
 
 
-def read(cluster, group, *ids):
-    cluster.online.call("GetFeatures", feature_service=f"{group}_model", keys=[{"name": "id", "record_identifiers": ids}])
+def read(cluster, group, *ids, **options):
+    cluster.online.call("GetFeatures", feature_service=f"{group}_model", keys=[{"name": "id", "record_identifiers": ids}], **options)
+
+
+def causes(cluster, group):
+    total = cluster.history.call("MeasureSkew", feature_service=f"{group}_model")["total"]
+    return {it["cause"]: int(it["rows"]) for it in total.get("causes", [])}
 
 
 def logged_ids(cluster, group):
@@ -89,6 +96,25 @@ def test_a_log_needs_the_permissions_on_what_was_served(cluster):
         assert cluster.router.client(identity).status("SetServingLog", feature_service="unlogged", share=1) == "PERMISSION_DENIED"
 
 
+def test_a_window_that_waits_for_its_repair_is_a_lagging_view(cluster):
+    cluster.online.call("Define", sql="""
+        CREATE FEATURE GROUP visits (id String KEY, at Timestamp EVENT TIME, note String);
+        CREATE FEATURE VIEW noted AS SELECT note AS id, count(*) OVER last ('1h') AS n FROM visits GROUP BY note;
+        CREATE FEATURE SERVICE noted_model AS SELECT noted.n_1h""")
+    cluster.online.granary("feature-service", "log", "noted_model", "100%")
+    # Only a purge after the read can explain a value.
+    cluster.history.granary("purge", "visits", "--record", "nobody")
+    at = {"name": "at", "value": {"text": time.strftime("%Y-%m-%dT%H:%M:%SZ", time.gmtime(time.time() - 60))}}
+    # A repair needs the history, so the corrected event counts for both of its notes.
+    with paused(cluster.of("compactor")[0]):
+        for note in "wrong", "right":
+            record = [at, *({"name": name, "value": {"text": it}} for name, it in {"id": "a", "note": note}.items())]
+            cluster.online.call("PutRecord", feature_group="visits", record=record)
+        cluster.online.call("WaitForViews")
+        read(cluster, "noted", "wrong", "right")
+    assert causes(cluster, "noted") == {"lagging_view": 1}
+
+
 def test_a_log_gives_way_while_the_compactor_is_down(cluster):
     create(cluster, "wide")
     put(cluster, "wide", "a", os.urandom(20_000).hex())
@@ -107,3 +133,40 @@ def test_a_log_gives_way_while_the_compactor_is_down(cluster):
     cluster.online = cluster.router.client(cluster.admin)
     assert "b" not in logged_ids(cluster, "wide")
     wait_until(lambda: read(cluster, "wide", "b") or "b" in logged_ids(cluster, "wide"), 60, "logging goes on", pause=0.5)
+
+
+def log_a_stale_read(cluster, day):
+    """Returns the causes of the skew: none if the answer is not in the log. A router drops the answer if the nodes take too long to elect a leader."""
+    behind, first, second = cluster.nodes
+    behind.stop()
+    put(cluster, "weak", "a", f"missed on day {day}", day)
+    request = {"feature_service": "weak_model", "keys": [{"name": "id", "record_identifiers": ["a"]}]}
+    request["consistency"] = {"level": "CONSISTENCY_LEVEL_EVENTUAL"}
+    with paused(first), paused(second):
+        behind.spawn()
+        wait_until(lambda: cluster.online.status("GetFeatures", **request) == "OK", 60, "a stale read")
+    return causes(cluster, "weak")
+
+
+def test_a_stale_replica_is_named_and_a_move_of_a_replica_changes_no_log(tmp_path):
+    with Cluster(tmp_path) as cluster:
+        cluster.start({"cluster.shards": 1})
+        cluster.online, cluster.history = (it.client(Identity()) for it in (cluster.router, cluster.query))
+        outcomes = lambda *names: sum(value for name in names for value in cluster.router.samples(ROWS % name))
+        create(cluster, "weak")
+        put(cluster, "weak", "a", "old")
+        assert any(log_a_stale_read(cluster, day) for day in (2, 3, 4))
+        assert causes(cluster, "weak") == {"stale_replica": 1}
+
+        cluster.add("node").start()
+        reads = outcomes("written", "not_written")
+        with ThreadPoolExecutor() as threads:
+            drain = threads.submit(cluster.nodes[1].client(Identity()).granary, "cluster", "drain", "1")
+            while reads < 10 or not drain.done():
+                read(cluster, "weak", "a")
+                reads += 1
+            drain.result()
+        wait_until(lambda: outcomes("written", "not_written") == reads, 60, "all answers have left the router")
+        # A write that has timed out may have succeeded.
+        assert reads // 2 < outcomes("written") <= len(logged_ids(cluster, "weak")) <= reads
+        assert causes(cluster, "weak") == {"stale_replica": 1}

@@ -154,6 +154,7 @@ fn spec(rules: Rules) -> JoinSpec {
         features: vec![feature("number"), feature("text")],
         look_back_seconds: rules.look_back_seconds,
         only_written_by_cut_off: rules.only_written_by_cut_off,
+        windows_include_late_events: false,
         ignores_ttl: rules.ignores_ttl,
         removed: None,
         updates: None,

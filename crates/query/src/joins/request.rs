@@ -141,6 +141,7 @@ fn joined_group(
         features,
         look_back_seconds: (join.look_back_seconds > 0).then_some(join.look_back_seconds),
         only_written_by_cut_off,
+        windows_include_late_events: false,
         ignores_ttl: join.ignore_ttl,
         removed: None,
         updates: None,

@@ -93,7 +93,11 @@ impl ViewJoin {
                 }
                 Ok(())
             };
-            let wanted = if spec.only_written_by_cut_off { Wanted::EventsAsKnown } else { Wanted::Events };
+            let wanted = match (spec.only_written_by_cut_off, spec.windows_include_late_events) {
+                (false, _) => Wanted::Events,
+                (true, false) => Wanted::EventsAsKnown,
+                (true, true) => Wanted::EventsUncorrected,
+            };
             errors = self.scan.run(period, wanted, scan_bytes, &mut add).await?;
         }
         Ok((self.finish(lookups, all.finish()).await?, events, errors))

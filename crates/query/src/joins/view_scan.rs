@@ -55,8 +55,16 @@ pub(super) enum Wanted<'a> {
     Events,
     /// The events as they were known at each cut-off.
     EventsAsKnown,
+    /// The same, and the events that were not known yet as they are now. So only the corrections since each cut-off are missing.
+    EventsUncorrected,
     /// All puts of the events with several rows, of which one is after these offsets.
     RewrittenAfter(&'a Offsets),
+}
+
+impl Wanted<'_> {
+    fn needs_arrivals(self) -> bool {
+        matches!(self, Self::EventsAsKnown | Self::EventsUncorrected)
+    }
 }
 
 /// A view over one version of its source's table.
@@ -158,10 +166,8 @@ impl ViewScan {
     }
 
     fn provenance<'a>(&self, wanted: Wanted<'_>) -> Vec<&'a str> {
-        let optional = [
-            (provenance::EFFECTIVE_STAMP, wanted == Wanted::EventsAsKnown),
-            (STREAM, !self.decoder.streams.is_empty()),
-        ];
+        let optional =
+            [(provenance::EFFECTIVE_STAMP, wanted.needs_arrivals()), (STREAM, !self.decoder.streams.is_empty())];
         optional.into_iter().filter_map(|(name, is_read)| is_read.then_some(name)).chain(provenance::ALL).collect()
     }
 
@@ -219,7 +225,7 @@ impl ViewScan {
     async fn read_versions(&self, part: &Part, wanted: Wanted<'_>, versions: &mut Versions) -> Result<(), Error> {
         let names = [self.provenance(wanted), vec![REVERTED_STAMP]].concat();
         let (mut batches, mut found) = (self.scan(part, names, |_, batch, keys| Ok((batch, keys))).await?, Vec::new());
-        let as_known = wanted == Wanted::EventsAsKnown;
+        let as_known = wanted.needs_arrivals();
         while let Some((batch, mut keys)) = batches.try_next().await? {
             let (events, position, reverted) =
                 (EventColumns::of(&batch, as_known)?, self.decoder.positions(&batch), column(&batch, REVERTED_STAMP));
@@ -237,7 +243,8 @@ impl ViewScan {
             }
         }
         match wanted {
-            Wanted::Events | Wanted::EventsAsKnown => versions.keep_winners(found),
+            Wanted::Events | Wanted::EventsAsKnown => versions.keep_winners(found, false),
+            Wanted::EventsUncorrected => versions.keep_winners(found, true),
             Wanted::RewrittenAfter(_) => versions.keep_rewritten(found),
         }
         Ok(())
@@ -249,7 +256,9 @@ fn visit_batch(batch: &EventBatch, wanted: Wanted<'_>, versions: &mut Versions, 
         let mut visit = |cut_offs: &Range<i64>| found.map_or(Ok(()), |found| visit(found, cut_offs));
         let is_repeated = versions.identities.contains(&identity(row.order.time, row.order.record));
         match (is_repeated.then(|| versions.standing.get_mut(&row.order)), wanted) {
-            (None, Wanted::Events) | (Some(Some(_)), Wanted::RewrittenAfter(_)) => visit(&ALWAYS)?,
+            (None, Wanted::Events | Wanted::EventsUncorrected) | (Some(Some(_)), Wanted::RewrittenAfter(_)) => {
+                visit(&ALWAYS)?
+            }
             (None, Wanted::EventsAsKnown) => visit(&(row.known_from..i64::MAX))?,
             (None, Wanted::RewrittenAfter(_)) | (Some(None), _) => {}
             (Some(Some(standing)), _) => {

@@ -46,14 +46,16 @@ fn by_event(rows: &mut [Version]) -> impl Iterator<Item = &[Version]> {
 
 impl Versions {
     /// Lets each row count for the cut-offs that know of it, but not of its revert, and at which no later write counts.
-    pub(super) fn keep_winners(&mut self, mut rows: Vec<Version>) {
+    /// With `includes_late`, the row that counts now also counts for the cut-offs that know of no row of its event.
+    pub(super) fn keep_winners(&mut self, mut rows: Vec<Version>, includes_late: bool) {
         for of_event in by_event(&mut rows) {
             let mut open = vec![ALWAYS];
+            let unknown = i64::MIN..of_event.iter().map(|it| it.known_from).min().unwrap_or(i64::MIN);
             for of_stamp in of_event.chunk_by(|one, other| one.order == other.order) {
                 let first =
                     |is_revert| of_stamp.iter().filter(|it| it.is_revert == is_revert).map(|it| it.known_from).min();
                 let [start, end] = [false, true].map(|is_revert| first(is_revert).unwrap_or(i64::MAX));
-                let cut_offs: Vec<_> =
+                let mut cut_offs: Vec<_> =
                     open.iter().map(|it| it.start.max(start)..it.end.min(end)).filter(|it| !it.is_empty()).collect();
                 if !cut_offs.is_empty() {
                     open = open
@@ -61,6 +63,9 @@ impl Versions {
                         .flat_map(|it| [it.start..it.end.min(start), it.start.max(end)..it.end])
                         .filter(|it| !it.is_empty())
                         .collect();
+                    if includes_late && cut_offs.iter().any(|it| it.end == i64::MAX) {
+                        cut_offs.push(unknown.clone());
+                    }
                     self.standing.insert(of_stamp[0].order, Standing { cut_offs, visited: None });
                 }
             }

@@ -1,7 +1,8 @@
 //! Says why a served value differs from that of a training set.
 //!
-//! Three joins are the evidence: the training set; what was *known* at the cut-off; and what was known a little *earlier*, when
-//! no write that the read could have missed was in flight yet.
+//! Four joins are the evidence: the training set; what was *known* at the cut-off; what was known a little *earlier*, when
+//! no write that the read could have missed was in flight yet; and the *uncorrected* windows, which have the known events and the
+//! late events, but no later correction of a known event.
 
 /// Why a value differs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -12,6 +13,8 @@ pub(super) enum Cause {
     Correction,
     /// A view had not caught up with what was written.
     LaggingView,
+    /// The source of a window view has been purged since the read. The erased events may explain the value, and so may a lag.
+    PurgeOrLag,
     /// A read at a weaker consistency level has missed a write.
     StaleReplica,
     /// The event that was served has a time after the cut-off.
@@ -22,10 +25,11 @@ pub(super) enum Cause {
 }
 
 impl Cause {
-    pub(super) const ALL: [Self; 7] = [
+    pub(super) const ALL: [Self; 8] = [
         Self::LateData,
         Self::Correction,
         Self::LaggingView,
+        Self::PurgeOrLag,
         Self::StaleReplica,
         Self::FutureEvent,
         Self::OneStore,
@@ -37,6 +41,7 @@ impl Cause {
             Self::LateData => "late_data",
             Self::Correction => "correction",
             Self::LaggingView => "lagging_view",
+            Self::PurgeOrLag => "purge_or_lag",
             Self::StaleReplica => "stale_replica",
             Self::FutureEvent => "future_event",
             Self::OneStore => "one_store",
@@ -49,11 +54,20 @@ impl Cause {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
     Group,
-    WindowView,
+    /// With the time of the last purge of the view's source, in microseconds.
+    WindowView {
+        purged_at_us: Option<i64>,
+    },
     ScheduledView,
 }
 
-/// The event times of one record in the read and in the three joins, in microseconds. `None`, for no record, is less than any time.
+impl Source {
+    pub(super) fn is_window_view(self) -> bool {
+        matches!(self, Self::WindowView { .. })
+    }
+}
+
+/// The event times of one record in the read and in three of the joins, in microseconds. `None`, for no record, is less than any time.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct RecordTimes {
     pub(super) source: Source,
@@ -69,25 +83,33 @@ pub(super) struct Difference {
     pub(super) served_at_us: i64,
     pub(super) cut_off_us: i64,
     pub(super) is_linearizable: bool,
-    /// Whether the other two joins have the served value.
+    /// Whether the other joins have the served value.
     pub(super) is_as_known: bool,
     pub(super) is_as_earlier: bool,
+    pub(super) is_as_uncorrected: bool,
 }
 
 impl Difference {
     /// `records` are those that the feature is read or computed from. Of several, one whose event differs takes the blame.
     pub(super) fn cause(self, mut records: impl Iterator<Item = RecordTimes> + Clone) -> Cause {
         let other_event = records.clone().find(|record| record.served != record.training);
-        let window = records.clone().find(|record| record.source == Source::WindowView);
+        let windows = records.clone().filter(|record| record.source.is_window_view());
+        let window = windows.max_by_key(|record| self.is_purged_since(record.source));
         other_event.or(window).or_else(|| records.next()).map_or(Cause::Other, |record| self.cause_in(record))
+    }
+
+    fn is_purged_since(self, source: Source) -> bool {
+        matches!(source, Source::WindowView { purged_at_us } if purged_at_us > Some(self.served_at_us))
     }
 
     fn cause_in(self, RecordTimes { source, served, training, known, earlier }: RecordTimes) -> Cause {
         let written_since = if training > served { Cause::LateData } else { Cause::Correction };
         let has_missed_a_write = self.is_as_earlier || (earlier <= served && served < known);
         match source {
-            Source::WindowView if self.is_as_known => Cause::LateData,
-            Source::WindowView => Cause::LaggingView,
+            Source::WindowView { .. } if self.is_as_known && self.is_as_uncorrected => Cause::Correction,
+            Source::WindowView { .. } if self.is_as_known => Cause::LateData,
+            Source::WindowView { .. } if self.is_purged_since(source) && !self.is_as_earlier => Cause::PurgeOrLag,
+            Source::WindowView { .. } => Cause::LaggingView,
             _ if served > Some(self.cut_off_us) => Cause::FutureEvent,
             Source::ScheduledView if training > served => Cause::LaggingView,
             Source::ScheduledView => Cause::Correction,
@@ -112,8 +134,15 @@ mod tests {
             let (served, known) = (Some(10), Some(20));
             let record = RecordTimes { source: Source::Group, served, training: known, known, earlier };
             let is_as_earlier = earlier == served;
-            Difference { served_at_us: 30, cut_off_us: 31, is_linearizable, is_as_known: false, is_as_earlier }
-                .cause([record].into_iter())
+            Difference {
+                served_at_us: 30,
+                cut_off_us: 31,
+                is_linearizable,
+                is_as_known: false,
+                is_as_earlier,
+                is_as_uncorrected: false,
+            }
+            .cause([record].into_iter())
         };
         assert_eq!([Some(10), Some(5), None].map(|earlier| cause(true, earlier)), [Cause::LateData; 3]);
         assert_eq!(cause(true, Some(20)), Cause::OneStore);

@@ -48,8 +48,16 @@ struct Comparison<'a> {
     outputs: Vec<(FeatureOrdinal, Vec<usize>)>,
 }
 
+/// Which events a join sees. `causes` says what each join is for.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Knowledge {
+    Training,
+    Known,
+    Earlier,
+    Uncorrected,
+}
+
 /// What one join says about the sample. The inner lists have one element for each row.
-#[derive(Clone)]
 struct Joined {
     /// For each output, whether the join has the served value.
     is_same: Vec<Vec<bool>>,
@@ -73,17 +81,22 @@ pub(super) fn compare<'a>(
     period: Range<i64>,
 ) -> BoxFuture<'a, Result<SkewReport, Error>> {
     Box::pin(async move {
-        let comparison = Comparison::new(inner, session, version, log)?;
+        let comparison = Comparison::new(inner, session, version, log).await?;
         let rows_max = ROWS_MAX.min(EVIDENCE_BYTES_MAX / comparison.row_bytes());
         let (logged_rows, sample) = comparison.sample(&period, rows_max).await?;
         let _memory = session.reserve_memory("skew", logged_rows.min(rows_max) * comparison.row_bytes())?;
-        let cut_off = column(CUT_OFF);
-        let training = comparison.join(&sample, &cut_off, false).await?;
-        let [known, earlier] = match training.is_same.iter().flatten().all(|is_same| *is_same) {
-            true => [training.clone(), training.clone()],
-            false => [comparison.join(&sample, &cut_off, true).await?, comparison.join(&sample, EARLIER, true).await?],
+        let training = comparison.join(&sample, Knowledge::Training).await?;
+        let (total, tallies) = if training.is_same.iter().flatten().all(|is_same| *is_same) {
+            comparison.count(&sample, [&training; 4])?
+        } else {
+            let known = comparison.join(&sample, Knowledge::Known).await?;
+            let earlier = comparison.join(&sample, Knowledge::Earlier).await?;
+            let uncorrected = match comparison.sources.iter().any(|source| source.is_window_view()) {
+                true => &comparison.join(&sample, Knowledge::Uncorrected).await?,
+                false => &known,
+            };
+            comparison.count(&sample, [&training, &known, &earlier, uncorrected])?
         };
-        let (total, tallies) = comparison.count(&sample, [&training, &known, &earlier])?;
         let named =
             |(tally, (feature, _)): (Tally, &(FeatureOrdinal, Vec<usize>))| tally.into_skew(comparison.name(*feature));
         Ok(SkewReport {
@@ -99,12 +112,12 @@ pub(super) fn compare<'a>(
 }
 
 impl<'a> Comparison<'a> {
-    fn new(
+    async fn new(
         inner: &'a Inner,
         session: &'a Session,
         version: &'a ServiceVersion,
         log: &'a Arc<FeatureGroup>,
-    ) -> Result<Self, ApiError> {
+    ) -> Result<Self, Error> {
         let (layout, catalog) = (log.serving_log.as_deref().expect("it is a log"), session.access().visible());
         let (mut groups, mut outputs) = (Vec::new(), Vec::new());
         for (index, selection) in layout.selections.iter().enumerate() {
@@ -120,12 +133,11 @@ impl<'a> Comparison<'a> {
             outputs.push((*of_log, (0..groups.len()).filter(is_read).collect()));
         }
         outputs.sort_unstable();
-        let source = |group: &&Arc<FeatureGroup>| match (&group.view, &group.schedule) {
-            (Some(_), _) => Source::WindowView,
-            (_, Some(_)) => Source::ScheduledView,
-            (None, None) => Source::Group,
-        };
-        Ok(Self { inner, session, version, log, layout, sources: groups.iter().map(source).collect(), outputs })
+        let mut sources = Vec::new();
+        for group in groups {
+            sources.push(source_of(session, group).await?);
+        }
+        Ok(Self { inner, session, version, log, layout, sources, outputs })
     }
 
     fn name(&self, feature: FeatureOrdinal) -> &'a str {
@@ -134,7 +146,7 @@ impl<'a> Comparison<'a> {
 
     /// The memory of the evidence about one row.
     fn row_bytes(&self) -> usize {
-        3 * (self.outputs.len() + size_of::<Option<i64>>() * self.sources.len())
+        4 * (self.outputs.len() + size_of::<Option<i64>>() * self.sources.len())
     }
 
     /// Returns the number of rows in the period, and about `rows_max` of them. The sample has the features of the log in their
@@ -169,7 +181,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// The joins of the service, by the keys in the sample, and then a join of the event times for each stored group.
-    fn joined_groups(&self, is_known_then: bool) -> Result<Vec<JoinedGroup>, ApiError> {
+    fn joined_groups(&self, knowledge: Knowledge) -> Result<Vec<JoinedGroup>, ApiError> {
         let (access, feature_service) = (self.session.access(), self.layout.service.clone());
         let options =
             TrainingSetOptions { feature_service, feature_service_version: self.layout.version, ..Default::default() };
@@ -177,24 +189,23 @@ impl<'a> Comparison<'a> {
         for (join, logged) in joins.iter_mut().zip(&self.layout.selections) {
             join.spine_key_column = logged.keys.iter().copied().map(column).collect::<Vec<_>>().join("+");
         }
-        let mut groups = joined_groups(access, &joins, is_known_then, self.inner.settings.joins_max)?;
+        let mut groups =
+            joined_groups(access, &joins, knowledge != Knowledge::Training, self.inner.settings.joins_max)?;
+        if knowledge == Knowledge::Uncorrected {
+            groups.iter_mut().for_each(JoinedGroup::include_late_events_in_windows);
+        }
         let stored = groups.iter().enumerate().filter(|(_, joined)| joined.group.view.is_none());
         let event_times: Vec<_> = stored.map(|(index, joined)| joined.event_times(event_time_column(index))).collect();
         groups.extend(event_times);
         Ok(groups)
     }
 
-    fn join<'b>(
-        &'b self,
-        sample: &'b SpooledRows,
-        cut_off: &'b str,
-        is_known_then: bool,
-    ) -> BoxFuture<'b, Result<Joined, Error>> {
+    fn join<'b>(&'b self, sample: &'b SpooledRows, knowledge: Knowledge) -> BoxFuture<'b, Result<Joined, Error>> {
         Box::pin(async move {
-            let (spine, groups) = (sample.scan()?, self.joined_groups(is_known_then)?);
+            let (spine, groups) = (sample.scan()?, self.joined_groups(knowledge)?);
+            let cut_off = if knowledge == Knowledge::Earlier { EARLIER.to_owned() } else { column(CUT_OFF) };
             let environment = Arc::clone(&self.inner.joins);
-            let mut plan =
-                JoinPlan::open(environment, self.session.clone(), METHOD, groups, cut_off.to_owned()).await?;
+            let mut plan = JoinPlan::open(environment, self.session.clone(), METHOD, groups, cut_off).await?;
             plan.name_features(&spine.schema());
             let plan = Arc::new(plan.with_statement(self.version.statement.as_deref().cloned())?);
             let (result, first_output) = (ResultColumns::of(&plan, &spine.schema())?, spine.schema().fields().len());
@@ -219,7 +230,7 @@ impl<'a> Comparison<'a> {
     }
 
     /// Returns the counts of whole rows, and those of each output.
-    fn count(&self, sample: &SpooledRows, joins: [&Joined; 3]) -> Result<(Tally, Vec<Tally>), Error> {
+    fn count(&self, sample: &SpooledRows, joins: [&Joined; 4]) -> Result<(Tally, Vec<Tally>), Error> {
         let (mut total, mut tallies, mut first) = (Tally::default(), vec![Tally::default(); self.outputs.len()], 0);
         for rows in sample.read()? {
             let rows = with_plain_texts(&rows?, self.layout)?;
@@ -247,8 +258,8 @@ struct Evidence<'a> {
     /// Its index in `rows`, and in the whole sample.
     row: usize,
     index: usize,
-    /// The training set, what was known then, and what was known earlier.
-    joins: [&'a Joined; 3],
+    /// In the order of [`Knowledge`].
+    joins: [&'a Joined; 4],
 }
 
 impl Evidence<'_> {
@@ -260,7 +271,8 @@ impl Evidence<'_> {
 
     /// `None` if the training set has the served value.
     fn cause(&self, output: usize) -> Option<Cause> {
-        let [is_as_training, is_as_known, is_as_earlier] = self.joins.map(|it| it.is_same[output][self.index]);
+        let [is_as_training, is_as_known, is_as_earlier, is_as_uncorrected] =
+            self.joins.map(|it| it.is_same[output][self.index]);
         if is_as_training {
             return None;
         }
@@ -270,6 +282,7 @@ impl Evidence<'_> {
             is_linearizable: self.text(CONSISTENCY) == Some(LINEARIZABLE),
             is_as_known,
             is_as_earlier,
+            is_as_uncorrected,
         };
         Some(difference.cause(self.comparison.outputs[output].1.iter().map(|index| self.record_times(*index))))
     }
@@ -277,7 +290,8 @@ impl Evidence<'_> {
     fn record_times(&self, index: usize) -> RecordTimes {
         let selection = &self.comparison.layout.selections[index];
         let served = self.time(selection.event_time()).filter(|_| self.text(selection.status()) == Some(FOUND));
-        let [training, known, earlier] = self.joins.map(|it| it.event_times[index].get(self.index).copied().flatten());
+        let [training, known, earlier, _] =
+            self.joins.map(|it| it.event_times[index].get(self.index).copied().flatten());
         RecordTimes { source: self.comparison.sources[index], served, training, known, earlier }
     }
 
@@ -312,6 +326,17 @@ impl Tally {
         causes.sort_by_key(|cause| std::cmp::Reverse(cause.rows));
         Skew { name: name.to_owned(), compared_rows: self.compared, differing_rows: self.differing, causes }
     }
+}
+
+async fn source_of(session: &Session, group: &Arc<FeatureGroup>) -> Result<Source, Error> {
+    if group.view.is_none() {
+        return Ok(if group.schedule.is_some() { Source::ScheduledView } else { Source::Group });
+    }
+    let purged_at_us = match session.table(&session.access().source_of(group)?, None).await?.table {
+        Some(table) => table.erased_at_us().await?,
+        None => None,
+    };
+    Ok(Source::WindowView { purged_at_us })
 }
 
 /// The name of a feature of the log in the sample. No feature of a service can have that name.
