@@ -55,17 +55,21 @@ pub(crate) fn picture(lineage: &Lineage) -> Option<Markup> {
 }
 
 /// The column of each node: the first that is to the right of its inputs. Services are also to the right of all views, and
-/// training sets to the right of all services.
+/// training sets to the right of all services. A serving log, and each view that follows from a log, stands among the services.
 fn columns(nodes: &[LineageNode], inputs: &[Vec<usize>]) -> Vec<usize> {
-    let stage_of = |node: &LineageNode| match node.kind.as_str() {
-        LineageNode::SERVICE => 1,
-        LineageNode::TRAINING_SET => 2,
-        _ => 0,
-    };
+    let mut stages = Vec::with_capacity(nodes.len());
+    for (node, inputs) in nodes.iter().zip(inputs) {
+        let of_kind = match node.kind.as_str() {
+            LineageNode::SERVICE => 1,
+            LineageNode::TRAINING_SET => 2,
+            _ => 0,
+        };
+        stages.push(inputs.iter().map(|&input| stages[input]).fold(of_kind, u8::max));
+    }
     let (mut columns, mut count) = (vec![0_usize; nodes.len()], 0_usize);
     for stage in 0..3 {
         let first = count;
-        for node in (0..nodes.len()).filter(|&node| stage_of(&nodes[node]) == stage) {
+        for node in (0..nodes.len()).filter(|&node| stages[node] == stage) {
             columns[node] = inputs[node].iter().map(|&input| columns[input] + 1).fold(first, usize::max);
             count = count.max(columns[node] + 1);
         }
