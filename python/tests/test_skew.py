@@ -131,6 +131,35 @@ def test_a_window_tells_late_events_from_corrections_and_purges(store: granary.D
     assert causes_by_feature(store.measure_skew(service, until=report.until)) == with_purge
 
 
+def test_an_expression_blames_the_input_whose_value_has_changed(store: granary.DevStore, new_name: NewName) -> None:
+    source, view, shops, service, began = new_name("sales"), new_name("turnover"), new_name("shops"), new_name("rents"), now()
+    store.define(f"""
+        CREATE FEATURE GROUP {source} (sale String KEY, at Timestamp EVENT TIME, shop String, amount Integral);
+        CREATE FEATURE GROUP {shops} (shop String KEY, at Timestamp EVENT TIME, staff Integral, rent Integral);
+        CREATE FEATURE VIEW {view} AS SELECT shop, sum(amount) OVER last ('24h') AS sold FROM {source} GROUP BY shop;
+        CREATE FEATURE SERVICE {service} AS SELECT {shops}.staff, {view}.sold_24h - {shops}.rent AS profit""")
+
+    def sell(sale: str, shop: str, amount: int) -> None:
+        store.feature_group(source).put({"sale": sale, "at": began - HOUR, "shop": shop, "amount": amount}, wait_for_views=True)
+
+    def rent(shop: str, hours: int, rent: int, staff: int = 1) -> None:
+        store.feature_group(shops).put({"shop": shop, "at": began - hours * HOUR, "rent": rent, "staff": staff})
+
+    names = ["sale_corrected", "rent_corrected", "rent_late", "sale_late"]
+    for shop in names:
+        sell(shop, shop, 10)
+        rent(shop, 3, 5)
+    store.set_serving_log(service, 1.0)
+    store.features(service, {"shop": names}).arrow()
+    sell("sale_corrected", "sale_corrected", 11)
+    rent("sale_corrected", 2, 5, staff=2)
+    rent("rent_corrected", 3, 6)
+    rent("rent_late", 2, 6)
+    sell("another", "sale_late", 1)
+    expected = {"staff": {"late_data": 1}, "profit": {"correction": 2, "late_data": 2}}
+    assert causes_by_feature(store.measure_skew(service)) == expected
+
+
 def test_labels_join_the_log_by_the_identifier_of_the_prediction(store: granary.DevStore, users: granary.FeatureGroup, new_name: NewName) -> None:
     service = new_name("waiting")
     store.define(f"CREATE FEATURE SERVICE {service} (payment String) AS SELECT {users.name}.trips, length(request.payment) AS n")

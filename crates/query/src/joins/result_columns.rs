@@ -65,6 +65,11 @@ impl ResultColumns {
         Ok(Self { schema, sources, defaults, plan: Arc::clone(plan), first_feature })
     }
 
+    /// The features of all joins, without defaults, in rows with the columns of [`JoinPlan::schema`].
+    pub(crate) fn features<'a>(&self, joined: &'a RecordBatch) -> &'a [ArrayRef] {
+        &joined.columns()[self.first_feature..]
+    }
+
     /// Converts rows with the columns of [`JoinPlan::schema`]. Expressions see the defaults, as in an online read.
     pub(crate) fn convert(&self, joined: &RecordBatch) -> Result<RecordBatch, Error> {
         let mut all = joined.columns().to_vec();

@@ -67,10 +67,13 @@ impl Source {
     }
 }
 
-/// The event times of one record in the read and in three of the joins, in microseconds. `None`, for no record, is less than any time.
+/// One record that a value is read or computed from, with its event times in the read and in three of the joins, in microseconds.
+/// `None`, for no record, is less than any time.
 #[derive(Debug, Clone, Copy)]
-pub(super) struct RecordTimes {
+pub(super) struct InputRecord {
     pub(super) source: Source,
+    /// Whether the training set has other values than were known, of the features that the served value is computed from.
+    pub(super) has_changed: bool,
     pub(super) served: Option<i64>,
     pub(super) training: Option<i64>,
     pub(super) known: Option<i64>,
@@ -90,19 +93,27 @@ pub(super) struct Difference {
 }
 
 impl Difference {
-    /// `records` are those that the feature is read or computed from. Of several, one whose event differs takes the blame.
-    pub(super) fn cause(self, mut records: impl Iterator<Item = RecordTimes> + Clone) -> Cause {
-        let other_event = records.clone().find(|record| record.served != record.training);
-        let windows = records.clone().filter(|record| record.source.is_window_view());
-        let window = windows.max_by_key(|record| self.is_purged_since(record.source));
-        other_event.or(window).or_else(|| records.next()).map_or(Cause::Other, |record| self.cause_in(record))
+    /// The cause in the record that explains the difference best.
+    pub(super) fn cause(self, records: impl Iterator<Item = InputRecord>) -> Cause {
+        let evidence = |record: &InputRecord| {
+            let is_window = record.source.is_window_view();
+            let can_explain =
+                if self.is_as_known { record.has_changed } else { is_window || record.served != record.known };
+            (
+                can_explain,
+                !is_window && record.served != record.training,
+                is_window,
+                self.is_purged_since(record.source),
+            )
+        };
+        records.max_by_key(evidence).map_or(Cause::Other, |record| self.cause_in(record))
     }
 
     fn is_purged_since(self, source: Source) -> bool {
         matches!(source, Source::WindowView { purged_at_us } if purged_at_us > Some(self.served_at_us))
     }
 
-    fn cause_in(self, RecordTimes { source, served, training, known, earlier }: RecordTimes) -> Cause {
+    fn cause_in(self, InputRecord { source, served, training, known, earlier, .. }: InputRecord) -> Cause {
         let written_since = if training > served { Cause::LateData } else { Cause::Correction };
         let has_missed_a_write = self.is_as_earlier || (earlier <= served && served < known);
         match source {
@@ -132,7 +143,8 @@ mod tests {
     fn a_write_that_a_read_has_missed_is_told_by_its_age_and_the_consistency_level() {
         let cause = |is_linearizable, earlier| {
             let (served, known) = (Some(10), Some(20));
-            let record = RecordTimes { source: Source::Group, served, training: known, known, earlier };
+            let record =
+                InputRecord { source: Source::Group, has_changed: false, served, training: known, known, earlier };
             let is_as_earlier = earlier == served;
             Difference {
                 served_at_us: 30,

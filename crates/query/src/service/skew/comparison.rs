@@ -10,6 +10,7 @@ use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, make_comparator};
 use arrow::compute::{SortOptions, cast};
 use arrow::datatypes::{DataType, TimestampMicrosecondType};
 use datafusion::common::ScalarValue;
+use datafusion::common::hash_utils::{RandomState, create_hashes};
 use datafusion::prelude::{ident, lit};
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
@@ -20,7 +21,7 @@ use granary_types::serving_log::{CONSISTENCY, CUT_OFF, FOUND, LINEARIZABLE, LOG_
 use granary_types::{ApiError, FeatureGroup, FeatureOrdinal};
 
 use super::METHOD;
-use super::causes::{Cause, Difference, RecordTimes, Source};
+use super::causes::{Cause, Difference, InputRecord, Source};
 use crate::Error;
 use crate::joins::{JoinPlan, JoinedGroup, PointInTimeJoinExec, ResultColumns, joined_groups, joins_of};
 use crate::service::Inner;
@@ -44,8 +45,16 @@ struct Comparison<'a> {
     layout: &'a ServingLog,
     /// For each selection.
     sources: Vec<Source>,
-    /// The log's features that the model gets, in their order, each with the selections that it depends on.
-    outputs: Vec<(FeatureOrdinal, Vec<usize>)>,
+    /// The log's features that the model gets, in their order, each with what it is read or computed from.
+    outputs: Vec<(FeatureOrdinal, Vec<Input>)>,
+}
+
+/// A selection that an output depends on.
+struct Input {
+    selection: usize,
+    /// The features that an expression reads, by their indexes among the features of all selections. Empty if the output depends on
+    /// no other selection.
+    features: Vec<usize>,
 }
 
 /// Which events a join sees. `causes` says what each join is for.
@@ -63,6 +72,8 @@ struct Joined {
     is_same: Vec<Vec<bool>>,
     /// For each selection, the event time of the joined record; empty for a window view.
     event_times: Vec<Vec<Option<i64>>>,
+    /// For each output and each of its inputs, a hash of the [`Input::features`]; empty if there are none.
+    input_hashes: Vec<Vec<Vec<u64>>>,
 }
 
 /// The counts of a feature, or of whole rows.
@@ -98,7 +109,7 @@ pub(super) fn compare<'a>(
             comparison.count(&sample, [&training, &known, &earlier, uncorrected])?
         };
         let named =
-            |(tally, (feature, _)): (Tally, &(FeatureOrdinal, Vec<usize>))| tally.into_skew(comparison.name(*feature));
+            |(tally, (feature, _)): (Tally, &(FeatureOrdinal, Vec<Input>))| tally.into_skew(comparison.name(*feature));
         Ok(SkewReport {
             feature_service: comparison.layout.reference(),
             since_us: period.start,
@@ -122,17 +133,25 @@ impl<'a> Comparison<'a> {
         let (mut groups, mut outputs) = (Vec::new(), Vec::new());
         for (index, selection) in layout.selections.iter().enumerate() {
             groups.push(catalog.group_by_id(selection.group).ok_or_else(|| catalog.unknown_group(&log.name))?);
-            outputs.extend(selection.features.iter().map(|(_, of_log)| (*of_log, vec![index])));
+            let input = || Input { selection: index, features: Vec::new() };
+            outputs.extend(selection.features.iter().map(|(_, of_log)| (*of_log, vec![input()])));
         }
         let computed = version.statement.iter().flat_map(|statement| &statement.computed_features);
         for (feature, of_log) in computed.zip(&layout.computed_features) {
             let variables = expression_from_wire(&feature.expression.clone().unwrap_or_default())?.variables;
-            let is_read = |index: &usize| {
-                variables.iter().any(|it| version.selections[*index].selected(groups[*index]).column_of(it).is_some())
-            };
-            outputs.push((*of_log, (0..groups.len()).filter(is_read).collect()));
+            let (mut inputs, mut first) = (Vec::new(), 0);
+            for (index, (selection, group)) in version.selections.iter().zip(&groups).enumerate() {
+                let columns = variables.iter().filter_map(|it| selection.selected(group).column_of(it));
+                let features: Vec<_> = columns.map(|column| first + column).collect();
+                inputs.extend((!features.is_empty()).then_some(Input { selection: index, features }));
+                first += selection.features.len();
+            }
+            if let [only] = &mut inputs[..] {
+                only.features.clear();
+            }
+            outputs.push((*of_log, inputs));
         }
-        outputs.sort_unstable();
+        outputs.sort_unstable_by_key(|(feature, _)| *feature);
         let mut sources = Vec::new();
         for group in groups {
             sources.push(source_of(session, group).await?);
@@ -146,7 +165,8 @@ impl<'a> Comparison<'a> {
 
     /// The memory of the evidence about one row.
     fn row_bytes(&self) -> usize {
-        4 * (self.outputs.len() + size_of::<Option<i64>>() * self.sources.len())
+        let hashes = self.outputs.iter().flat_map(|(_, inputs)| inputs).filter(|it| !it.features.is_empty()).count();
+        4 * (self.outputs.len() + size_of::<Option<i64>>() * self.sources.len() + size_of::<u64>() * hashes)
     }
 
     /// Returns the number of rows in the period, and about `rows_max` of them. The sample has the features of the log in their
@@ -213,6 +233,7 @@ impl<'a> Comparison<'a> {
             let mut joined = Joined {
                 is_same: vec![Vec::new(); self.outputs.len()],
                 event_times: vec![Vec::new(); self.sources.len()],
+                input_hashes: self.outputs.iter().map(|(_, inputs)| vec![Vec::new(); inputs.len()]).collect(),
             };
             while let Some(rows) = batches.try_next().await? {
                 let values = result.convert(&rows)?;
@@ -223,6 +244,10 @@ impl<'a> Comparison<'a> {
                 for (index, times) in joined.event_times.iter_mut().enumerate() {
                     let column = rows.column_by_name(&event_time_column(index));
                     times.extend(column.into_iter().flat_map(|it| it.as_primitive::<TimestampMicrosecondType>()));
+                }
+                let inputs = self.outputs.iter().flat_map(|(_, inputs)| inputs);
+                for (hashes, input) in joined.input_hashes.iter_mut().flatten().zip(inputs) {
+                    hashes.extend(input.hashes(result.features(&rows))?);
                 }
             }
             Ok(joined)
@@ -251,6 +276,15 @@ impl<'a> Comparison<'a> {
     }
 }
 
+impl Input {
+    /// For each row, a hash of the input's features. `features` are the columns of all selections.
+    fn hashes(&self, features: &[ArrayRef]) -> Result<Vec<u64>, Error> {
+        let mut hashes = vec![0; self.features.first().map_or(0, |index| features[*index].len())];
+        create_hashes(self.features.iter().map(|index| &features[*index]), &RandomState::default(), &mut hashes)?;
+        Ok(hashes)
+    }
+}
+
 /// All that is known about one row of the sample.
 struct Evidence<'a> {
     comparison: &'a Comparison<'a>,
@@ -266,7 +300,7 @@ impl Evidence<'_> {
     /// False if the read had fewer keys for the output's selection than for another.
     fn is_served(&self, output: usize) -> bool {
         let selections = &self.comparison.layout.selections;
-        self.comparison.outputs[output].1.iter().all(|index| self.text(selections[*index].status()).is_some())
+        self.comparison.outputs[output].1.iter().all(|it| self.text(selections[it.selection].status()).is_some())
     }
 
     /// `None` if the training set has the served value.
@@ -284,15 +318,24 @@ impl Evidence<'_> {
             is_as_earlier,
             is_as_uncorrected,
         };
-        Some(difference.cause(self.comparison.outputs[output].1.iter().map(|index| self.record_times(*index))))
+        Some(difference.cause((0..self.comparison.outputs[output].1.len()).map(|input| self.record(output, input))))
     }
 
-    fn record_times(&self, index: usize) -> RecordTimes {
+    fn record(&self, output: usize, input: usize) -> InputRecord {
+        let index = self.comparison.outputs[output].1[input].selection;
+        let [training_hash, known_hash, ..] = self.joins.map(|it| it.input_hashes[output][input].get(self.index));
         let selection = &self.comparison.layout.selections[index];
         let served = self.time(selection.event_time()).filter(|_| self.text(selection.status()) == Some(FOUND));
         let [training, known, earlier, _] =
             self.joins.map(|it| it.event_times[index].get(self.index).copied().flatten());
-        RecordTimes { source: self.comparison.sources[index], served, training, known, earlier }
+        InputRecord {
+            source: self.comparison.sources[index],
+            has_changed: training_hash != known_hash,
+            served,
+            training,
+            known,
+            earlier,
+        }
     }
 
     fn time(&self, feature: FeatureOrdinal) -> Option<i64> {
