@@ -110,8 +110,14 @@ def test_a_window_tells_late_events_from_corrections_and_purges(store: granary.D
     shops = ["late", "late_twice", "rewritten", "deleted", "moved_from", "moved_to", "both", "purged", "same"]
     for shop in shops:
         put(shop, shop, 10)
+    sales.delete("deleted_before", began - HOUR)
+    put("put_again", "put_again", 1)
+    sales.delete("put_again", began - HOUR)
+    store.feature_view(view).wait()
     store.set_serving_log(service, 1.0)
-    store.features(service, {"shop": shops}).arrow()
+    store.features(service, {"shop": [*shops, "deleted_before", "put_again"]}).arrow()
+    put("deleted_before", "deleted_before", 1)
+    put("put_again", "put_again", 1)
     put("new", "late", 1)
     put("newer", "late_twice", 1)
     put("newer", "late_twice", 2)
@@ -123,8 +129,8 @@ def test_a_window_tells_late_events_from_corrections_and_purges(store: granary.D
     put("same", "same", 10)
 
     report = store.measure_skew(service)
-    long_window = {"late_data": 3, "correction": 4}
-    expected = {"sold_2h": {"late_data": 2, "correction": 5}, "sold_24h": long_window, "doubled": long_window}
+    long_window = {"late_data": 5, "correction": 4}
+    expected = {"sold_2h": {"late_data": 4, "correction": 5}, "sold_24h": long_window, "doubled": long_window}
     assert causes_by_feature(report) == expected
     sales.purge(["purged"])
     with_purge = {name: causes | {"purge_or_lag": 1} for name, causes in expected.items()}

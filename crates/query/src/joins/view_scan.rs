@@ -236,6 +236,7 @@ impl ViewScan {
                     found.push(Version {
                         order: EventOrder { time, stamp: reverted.unwrap_or(event.version.stamp.0), record },
                         is_revert: reverted.is_some(),
+                        is_put: event.operation == Operation::Put,
                         known_from: if as_known { events.arrival(row, &event)?.0.cast_signed() } else { i64::MIN },
                         is_new: matches!(wanted, Wanted::RewrittenAfter(offsets) if is_after(position(row), offsets)),
                     });

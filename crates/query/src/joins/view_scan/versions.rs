@@ -15,6 +15,8 @@ pub(super) struct Version {
     /// For the marker of a revert, the stamp is that of the rows which it takes back.
     pub(super) order: EventOrder,
     pub(super) is_revert: bool,
+    /// Whether the row has values, which a delete has not.
+    pub(super) is_put: bool,
     /// The first cut-off that knows of the row.
     pub(super) known_from: i64,
     /// Whether the last repair has not seen the row.
@@ -46,16 +48,15 @@ fn by_event(rows: &mut [Version]) -> impl Iterator<Item = &[Version]> {
 
 impl Versions {
     /// Lets each row count for the cut-offs that know of it, but not of its revert, and at which no later write counts.
-    /// With `includes_late`, the row that counts now also counts for the cut-offs that know of no row of its event.
+    /// With `includes_late`, the row that counts now also counts for the cut-offs at which no put of its event counts.
     pub(super) fn keep_winners(&mut self, mut rows: Vec<Version>, includes_late: bool) {
         for of_event in by_event(&mut rows) {
-            let mut open = vec![ALWAYS];
-            let unknown = i64::MIN..of_event.iter().map(|it| it.known_from).min().unwrap_or(i64::MIN);
+            let (mut open, mut deleted, mut present) = (vec![ALWAYS], Vec::new(), None);
             for of_stamp in of_event.chunk_by(|one, other| one.order == other.order) {
                 let first =
                     |is_revert| of_stamp.iter().filter(|it| it.is_revert == is_revert).map(|it| it.known_from).min();
                 let [start, end] = [false, true].map(|is_revert| first(is_revert).unwrap_or(i64::MAX));
-                let mut cut_offs: Vec<_> =
+                let cut_offs: Vec<_> =
                     open.iter().map(|it| it.start.max(start)..it.end.min(end)).filter(|it| !it.is_empty()).collect();
                 if !cut_offs.is_empty() {
                     open = open
@@ -63,11 +64,16 @@ impl Versions {
                         .flat_map(|it| [it.start..it.end.min(start), it.start.max(end)..it.end])
                         .filter(|it| !it.is_empty())
                         .collect();
-                    if includes_late && cut_offs.iter().any(|it| it.end == i64::MAX) {
-                        cut_offs.push(unknown.clone());
+                    if !of_stamp.iter().any(|it| it.is_put) {
+                        deleted.extend(cut_offs.iter().cloned());
+                    } else if cut_offs.iter().any(|it| it.end == i64::MAX) {
+                        present = Some(of_stamp[0].order);
                     }
                     self.standing.insert(of_stamp[0].order, Standing { cut_offs, visited: None });
                 }
+            }
+            if let Some(standing) = present.filter(|_| includes_late).and_then(|order| self.standing.get_mut(&order)) {
+                standing.cut_offs.extend(open.into_iter().chain(deleted));
             }
         }
     }
