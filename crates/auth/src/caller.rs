@@ -37,11 +37,28 @@ struct Authenticated {
     /// `None` for an anonymous caller of a process that admits those.
     credential: Option<Arc<Credential>>,
     is_unrestricted: bool,
+    /// Whether the caller's reads are left out of the usage of the groups.
+    is_inspecting: bool,
     connection: ConnectionInfo,
     meter: OnceLock<Option<Arc<Meter>>>,
     /// The guards of the query that this request has started, while the query runs.
     query: Mutex<Weak<Mutex<Vec<RunningGuard>>>>,
     response: Mutex<Option<MemoryReservation>>,
+}
+
+impl Authenticated {
+    fn new(authorizer: &Arc<Authorizer>, credential: Option<Arc<Credential>>, connection: &ConnectionInfo) -> Self {
+        Self {
+            authorizer: Arc::clone(authorizer),
+            is_unrestricted: credential.as_ref().is_none_or(|it| authorizer.is_administrator(&it.principal)),
+            is_inspecting: false,
+            credential,
+            connection: connection.clone(),
+            meter: OnceLock::new(),
+            query: Mutex::default(),
+            response: Mutex::default(),
+        }
+    }
 }
 
 /// The caller of a job, as it is stored for another process. It has no secret, and proves nothing.
@@ -121,17 +138,14 @@ impl Caller {
         credential: Option<Arc<Credential>>,
         connection: &ConnectionInfo,
     ) -> Self {
-        let is_unrestricted = credential.as_ref().is_none_or(|it| authorizer.is_administrator(&it.principal));
-        let (authorizer, connection) = (Arc::clone(authorizer), connection.clone());
-        Self(Some(Arc::new(Authenticated {
-            authorizer,
-            credential,
-            is_unrestricted,
-            connection,
-            meter: OnceLock::new(),
-            query: Mutex::default(),
-            response: Mutex::default(),
-        })))
+        Self(Some(Arc::new(Authenticated::new(authorizer, credential, connection))))
+    }
+
+    /// The same caller for a look at the data, such as in the console, which does not make a feature a used feature.
+    #[must_use]
+    pub fn for_inspection(&self) -> Self {
+        let same = |it: &Authenticated| Authenticated::new(&it.authorizer, it.credential.clone(), &it.connection);
+        Self(self.0.as_deref().map(|caller| Arc::new(Authenticated { is_inspecting: true, ..same(caller) })))
     }
 
     /// The caller that the port has put into the extensions of a request.
@@ -205,6 +219,11 @@ impl Caller {
             (name != CLUSTER).then(|| caller.authorizer.meters.of_principal(name))
         };
         caller.meter.get_or_init(find).as_ref()
+    }
+
+    /// The meter that counts the caller's reads in the usage of the groups; `None` also for [`Self::for_inspection`].
+    pub fn usage_meter(&self) -> Option<&Arc<Meter>> {
+        self.meter().filter(|_| self.0.as_ref().is_some_and(|caller| !caller.is_inspecting))
     }
 
     /// The meter of a feature group, if a quota of the group applies to this caller.

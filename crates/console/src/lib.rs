@@ -105,7 +105,7 @@ async fn handle(State(console): State<Arc<Console>>, request: Request) -> Respon
         (&Method::POST, "sign-out") => session::sign_out(),
         (&Method::GET, "sign-in" | "sign-out") => Redirect::to(CONSOLE_PATH).into_response(),
         _ => match session::authenticate(&console, &parts).await {
-            Ok(caller) => show(console, caller, &parts, path).await,
+            Ok(caller) => show(console, caller.for_inspection(), &parts, path).await,
             Err(error) => session::sign_in_page(&error, &parts),
         },
     };

@@ -86,7 +86,7 @@ pub fn authorize_files(caller: &Caller, group: &Arc<FeatureGroup>) -> Result<(),
 
 /// Counts a read of a group's files in the group's usage, as a read of all features.
 pub fn count_file_read(caller: &Caller, group: &FeatureGroup) {
-    if let Some(meter) = caller.meter() {
+    if let Some(meter) = caller.usage_meter() {
         meter.count_use(GroupUse { features: None, ..GroupUse::without_features(group.id, PrincipalUsage::FILE, 1) });
     }
 }

@@ -357,7 +357,7 @@ impl BatchRead {
 
     /// Counts the keys that a shard has answered as the caller's use of their groups.
     pub(crate) fn count_uses(&self, router: &Router, service: Option<&ServedVersion>) {
-        let Some(meter) = router.caller.meter() else { return };
+        let Some(meter) = router.caller.usage_meter() else { return };
         let service = service.map(|it| (it.service().name.as_str(), it.version().version));
         for keys in self.keys.chunk_by(|one, other| one.entry == other.entry) {
             let (entry, count) = (keys[0].entry, keys.iter().filter(|key| key.found.is_some()).count() as u64);

@@ -189,6 +189,10 @@ def test_records_are_browsed_and_skew_and_reverts_are_shown(browser, cluster):
         page.goto("groups/crew/record?id=1")
         look(page, "reverted")
         assert [("666" in row, "reverted" in row) for row in page.locator("tr.reverted").all_text_contents()] == [(True, True)]
+    cluster.history.granary("sql", "SELECT max(trips) FROM crew")
+    usage = lambda: cluster.history.granary("feature-group", "usage", "crew")
+    wait_until(lambda: re.search(r"query\s+admin\s+1\s", usage()), 30, "the usage")
+    assert re.search(r"salary\s+unused", usage()), "the console's reads are no use"
 
 
 def test_pages_with_2000_features(browser, cluster):

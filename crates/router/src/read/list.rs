@@ -178,11 +178,13 @@ impl Router {
         }
         if let Some(principal) = self.caller.meter() {
             principal.charge(Rate::Reads, records, bytes, now);
-            if listing.rows.is_some() && !response.records.is_empty() {
-                let used =
-                    GroupUse::without_features(listing.group.id, PrincipalUsage::READ, response.records.len() as u64);
-                principal.count_use(GroupUse { features: named.as_ref().map(|it| it.ordinals.as_slice()), ..used });
-            }
+        }
+        if let Some(meter) =
+            self.caller.usage_meter().filter(|_| listing.rows.is_some() && !response.records.is_empty())
+        {
+            let used =
+                GroupUse::without_features(listing.group.id, PrincipalUsage::READ, response.records.len() as u64);
+            meter.count_use(GroupUse { features: named.as_ref().map(|it| it.ordinals.as_slice()), ..used });
         }
         Ok(response)
     }

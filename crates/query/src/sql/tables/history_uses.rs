@@ -52,7 +52,7 @@ impl HistoryUses {
     }
 
     pub(crate) fn count(self, caller: &Caller) {
-        let Some(meter) = caller.meter() else { return };
+        let Some(meter) = caller.usage_meter() else { return };
         for (group, is_raw) in self.tables.values() {
             let named =
                 group.schema.features().iter().filter(|it| !is_raw && self.names.contains(&it.name.to_lowercase()));
