@@ -48,6 +48,8 @@ pub struct Change {
     pub since_us: i64,
     /// Who wrote the changed rows.
     pub principals: Vec<String>,
+    /// Whether the share of nulls has changed, and not the values.
+    pub is_about_nulls: bool,
 }
 
 /// A uniform sample of the current rows from some time on.
@@ -165,7 +167,7 @@ impl<'a> Detector<'a> {
             sentence += &format!("; {} of the events {}", percent(by_event_time.share), times(by_event_time));
         }
         sentence.extend(finding.medians());
-        Change { sentence, since_us: seen.first_us, principals }
+        Change { sentence, since_us: seen.first_us, principals, is_about_nulls: *property == Property::IsNull }
     }
 }
 

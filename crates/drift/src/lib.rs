@@ -20,6 +20,7 @@ mod significance;
 mod value;
 
 pub use detector::{Change, Detector, ROWS_MIN, Verdict};
+pub use sentence::percent;
 pub use value::{Value, character_classes};
 
 /// A sampled row without its values. Times are microseconds since the Unix epoch.

@@ -52,8 +52,8 @@ fn time(time_us: i64) -> String {
     DateTime::from_timestamp_micros(time_us).unwrap_or_default().format("%Y-%m-%dT%H:%M:%SZ").to_string()
 }
 
-/// With enough digits to tell a share from none and from all.
-pub(crate) fn percent(share: f64) -> String {
+/// A share between 0 and 1 as a percentage, with enough digits to tell the share from none and from all.
+pub fn percent(share: f64) -> String {
     let from_end = 100.0 * share.min(1.0 - share);
     let digits = if from_end > 0.0 { (1.0 - from_end.log10().floor()).clamp(0.0, 4.0) as usize } else { 0 };
     format!("{:.digits$}%", 100.0 * share)

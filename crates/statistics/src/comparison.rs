@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use granary_drift::{Detector, Row, Value, Verdict};
+use granary_drift::{Detector, Row, Value, Verdict, percent};
 use granary_proto::internal::{RowSample, SampledRow, SampledValue, TrainingSample};
 use granary_proto::v1::Drift;
 use granary_types::{Feature, FeatureGroup, FeatureOrdinal, FeatureType};
@@ -15,6 +15,13 @@ use crate::served::{ServedRows, ServedSample};
 
 type Verdicts = BTreeMap<FeatureOrdinal, Verdict>;
 
+/// The result of one comparison of a feature.
+pub(crate) struct Judged {
+    pub(crate) feature: FeatureOrdinal,
+    pub(crate) drift: Drift,
+    pub(crate) is_about_nulls: bool,
+}
+
 /// A baseline with its sample.
 pub(crate) struct Comparison<'a> {
     pub(crate) group: &'a FeatureGroup,
@@ -24,7 +31,7 @@ pub(crate) struct Comparison<'a> {
 
 impl Comparison<'_> {
     /// Judges the `puts` that were written from `since_us` on.
-    pub(crate) fn written(&self, puts: &[SampledRow], since_us: i64) -> Vec<(FeatureOrdinal, Drift)> {
+    pub(crate) fn written(&self, puts: &[SampledRow], since_us: i64) -> Vec<Judged> {
         let rows = rows_of(puts);
         let values = |feature: FeatureOrdinal| {
             puts.iter()
@@ -35,7 +42,7 @@ impl Comparison<'_> {
         self.drifts(self.judge(self.sample.written.as_ref(), &rows, &starts_us, values), false, "")
     }
 
-    pub(crate) fn served(&self, served: &ServedSample, readers: &[Reader]) -> Vec<(FeatureOrdinal, Drift)> {
+    pub(crate) fn served(&self, served: &ServedSample, readers: &[Reader]) -> Vec<Judged> {
         let is_of_service = !self.baseline.service.is_empty();
         let own: Vec<_> = readers.iter().filter(|it| is_of_service && it.service == self.baseline.service).collect();
         if own.iter().all(|reader| served.of_reader(reader.id).next().is_none()) {
@@ -83,6 +90,12 @@ impl Comparison<'_> {
         let values = |feature| values[&feature].iter().map(|value| compared(Some(value), false)).collect();
         let mut verdicts = self.judge(reference, &rows, &likely_onsets(&rows), values);
         verdicts.retain(|feature, _| is_measured(self.group, *feature));
+        let without_record = reads.0.iter().filter(|(_, _, row)| row.is_none()).count();
+        let changes = verdicts.values_mut().filter_map(|verdict| verdict.change.as_mut());
+        for change in changes.filter(|change| change.is_about_nulls && without_record > 0) {
+            let share = percent(without_record as f64 / reads.0.len() as f64);
+            change.sentence += &format!("; in {share} of the reads the record was not found or had expired");
+        }
         verdicts
     }
 
@@ -116,7 +129,7 @@ impl Comparison<'_> {
         all.filter(move |(_, it)| can_drift(it) && !self.baseline.ignored.contains(&it.name))
     }
 
-    fn drifts(&self, verdicts: Verdicts, is_served: bool, prefix: &str) -> Vec<(FeatureOrdinal, Drift)> {
+    fn drifts(&self, verdicts: Verdicts, is_served: bool, prefix: &str) -> Vec<Judged> {
         let drift = |feature, Verdict { ratio, change }| Drift {
             drifted: change.is_some(),
             is_served,
@@ -132,7 +145,11 @@ impl Comparison<'_> {
                 .by_ordinal(feature)
                 .is_some_and(|it| it.kind == FeatureType::Timestamp && it.collection.is_none()),
         };
-        verdicts.into_iter().map(|(feature, verdict)| (feature, drift(feature, verdict))).collect()
+        let judged = |(feature, verdict): (FeatureOrdinal, Verdict)| {
+            let is_about_nulls = verdict.change.as_ref().is_some_and(|change| change.is_about_nulls);
+            Judged { feature, drift: drift(feature, verdict), is_about_nulls }
+        };
+        verdicts.into_iter().map(judged).collect()
     }
 }
 

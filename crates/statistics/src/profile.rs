@@ -13,7 +13,7 @@ use granary_types::{Feature, FeatureGroup, FeatureOrdinal};
 
 use crate::Error;
 use crate::baselines::{Baseline, Reader};
-use crate::comparison::Comparison;
+use crate::comparison::{Comparison, Judged};
 use crate::freshness::{judge_freshness, served_freshness};
 use crate::sample::is_measured;
 use crate::scan::EARLIER;
@@ -62,19 +62,14 @@ impl ProfileBuilder {
     pub(crate) fn add_baseline(&mut self, baseline: &Baseline, sample: &TrainingSample) -> Result<(), Error> {
         let since_us = if self.is_chosen { EARLIER } else { baseline.created_at_us };
         let comparison = Comparison { group: &self.group, baseline, sample };
-        let mut drifts = BTreeMap::<_, Vec<Drift>>::new();
-        for (feature, drift) in
-            [comparison.written(&self.statistics.sample, since_us), comparison.served(&self.served, &self.readers)]
-                .concat()
-        {
-            drifts.entry(feature).or_default().push(drift);
+        let mut by_feature = BTreeMap::<_, Vec<Judged>>::new();
+        let written = comparison.written(&self.statistics.sample, since_us);
+        for judged in written.into_iter().chain(comparison.served(&self.served, &self.readers)) {
+            by_feature.entry(judged.feature).or_default().push(judged);
         }
         for feature in self.group.schema.features() {
-            let (compared, mut new) = (
-                self.compared.entry(feature.ordinal).or_default(),
-                drifts.remove(&feature.ordinal).unwrap_or_default(),
-            );
-            name_writers(&mut new);
+            let compared = self.compared.entry(feature.ordinal).or_default();
+            let new = with_writers(by_feature.remove(&feature.ordinal).unwrap_or_default());
             let worst = |drifts: &[Drift]| drifts.iter().map(|drift| drift.ratio).fold(1.0, f64::max);
             if is_measured(&self.group, feature.ordinal)
                 && (compared.shown.is_none() || worst(&new) > worst(&compared.drifts))
@@ -215,11 +210,17 @@ impl Compared {
     }
 }
 
-/// An online record does not say who wrote it. So drift of served values names the writers of the drifted puts.
-fn name_writers(drifts: &mut [Drift]) {
-    let Some(writers) = drifts.iter().map(|drift| drift.principals.clone()).find(|it| !it.is_empty()) else { return };
-    for drift in drifts.iter_mut().filter(|drift| drift.is_served && drift.drifted) {
-        drift.sentence += &format!("; the puts by {} have drifted too", writers.join(" and "));
-        drift.principals.clone_from(&writers);
+/// An online record does not say who wrote it. So drift of served values names the writers of the drifted puts, unless only one of the
+/// two changes is about nulls.
+fn with_writers(mut all: Vec<Judged>) -> Vec<Drift> {
+    if let Some(written) = all.iter().find(|it| !it.drift.principals.is_empty()) {
+        let (writers, is_about_nulls) = (written.drift.principals.clone(), written.is_about_nulls);
+        for it in
+            all.iter_mut().filter(|it| it.drift.is_served && it.drift.drifted && it.is_about_nulls == is_about_nulls)
+        {
+            it.drift.sentence += &format!("; the puts by {} have drifted too", writers.join(" and "));
+            it.drift.principals.clone_from(&writers);
+        }
     }
+    all.into_iter().map(|judged| judged.drift).collect()
 }

@@ -360,6 +360,10 @@ def test_served_values_are_compared_with_training(server, name):
     profile, missing = read(range(1_000, 1_300))
     assert drifted(profile, "served") == ["amount", "city"], "half of the records are missing now"
     assert profile["features"]["amount"]["served"]["null_share"] == missing / (present + missing)
+    # The puts now drift for another reason, and their writer is not to blame for the missing records.
+    write(server, name, people(300, 5_000).with_columns(amount=-9999.0), "ingest")
+    written, served = sorted(check(server, name)["features"]["amount"]["drifts"], key=lambda drift: drift["is_served"])
+    assert written["drifted"] and served["sentence"].endswith("of the reads the record was not found or had expired")
 
 
 def test_every_way_into_the_table_is_counted_once(server, name):
