@@ -1,11 +1,11 @@
-//! A cache of the stored profiles, by which a list of many groups does not wait for the object store.
+//! A cache of the stored profiles and of the measured skew, by which a list of many groups does not wait for the object store.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures::{StreamExt, stream};
-use granary_query::{GuardedQueryService, StoredProfile};
+use granary_query::{GuardedQueryService, StoredProfile, StoredSkew};
 use granary_runtime::{Runtime, TaskKind};
 use granary_types::{Error, FeatureGroup, FeatureGroupId};
 use parking_lot::Mutex;
@@ -31,6 +31,7 @@ pub(crate) struct Profiles {
 struct Entry {
     read_at: Instant,
     profile: Option<StoredProfile>,
+    skew: Option<StoredSkew>,
 }
 
 impl Profiles {
@@ -60,10 +61,18 @@ impl Profiles {
         groups.iter().map(|group| usable(group)?.profile.clone()).collect()
     }
 
+    /// The skew of a serving log that was among the groups of [`Self::of`].
+    pub(crate) fn skew(&self, log: &FeatureGroup) -> Option<StoredSkew> {
+        let now = self.runtime.instant();
+        self.entries.lock().get(&log.id).filter(|entry| now - entry.read_at < USABLE_FOR)?.skew.clone()
+    }
+
     /// Reads the whole profile of a group.
     pub(crate) async fn read(&self, group: &FeatureGroup) -> Result<Option<StoredProfile>, Error> {
         let profile = self.query.stored_profile(group).await?;
-        let entry = Entry { read_at: self.runtime.instant(), profile: profile.as_ref().map(StoredProfile::reduced) };
+        let skew = if group.serving_log.is_some() { self.query.stored_skew(group).await? } else { None };
+        let entry =
+            Entry { read_at: self.runtime.instant(), profile: profile.as_ref().map(StoredProfile::reduced), skew };
         self.entries.lock().insert(group.id, entry);
         Ok(profile)
     }

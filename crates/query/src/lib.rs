@@ -44,7 +44,7 @@ pub use delta_source::DeltaSource;
 pub use error::Error;
 pub use permits::{Permit, Permits};
 pub use service::{
-    GuardedQueryService, QueryHandle, QueryService, ResponseStream, SELECTED, StoredProfile, TableHistory,
+    GuardedQueryService, QueryHandle, QueryService, ResponseStream, SELECTED, StoredProfile, StoredSkew, TableHistory,
     describe_deleted,
 };
 pub use settings::{STACK_BYTES, Settings};

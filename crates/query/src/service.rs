@@ -67,6 +67,7 @@ pub use handle::QueryHandle;
 pub use offline_status::describe_deleted;
 pub use profile::StoredProfile;
 pub use response_queue::ResponseStream;
+pub use skew::StoredSkew;
 pub use table_history::{SELECTED, TableHistory};
 
 /// Runs queries over the offline store. It has the permissions of one caller, and only

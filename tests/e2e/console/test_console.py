@@ -150,7 +150,7 @@ def test_pages_with_data(browser, cluster, orders):
         "text": ("groups/orders/features/city", "<b>Oslo</b>"),
         "record": ("groups/orders/record?id=7", "History"),
         "wrong-record": ("groups/orders/record?id=x%27", "cannot be read"),
-        "services": ("services", "fraud"),
+        "services": ("services", "1 drifted\tnot logged"),
         "service": ("services/fraud?key.id=7", "outside of"),
         "training-sets": ("training-sets", "granary training-set rebuild fraud-q1"),
         "sql": ("sql?q=" + urllib.parse.quote("SELECT * FROM orders"), "The first 500 rows"),
@@ -171,15 +171,18 @@ def test_records_are_browsed_and_skew_and_reverts_are_shown(browser, cluster):
     cluster.online.granary("feature-service", "log", "shifts", "100%")
     since = f"{datetime.datetime.now(datetime.timezone.utc):%Y-%m-%dT%H:%M:%S.%fZ}"
     cluster.online.call("PutRecord", **person("crew", trips=666))
-    cluster.online.granary("get-features", "--service=shifts", "id=1", "id=2")
+    cluster.online.granary("get-features", "--service=shifts", *["id=1", "id=2"] * 50)
     cluster.history.granary("feature-group", "revert", "crew", "--written-between", since, "now", "--apply")
     cluster.history.granary("feature-service", "skew", "shifts")
     with visitor(browser, cluster, cluster.admin) as page:
+        assert "shifts@1 has skew: 50% of its answers differ from a training set (most frequent cause: correction)" in look(page, "skew-found")
+        page.goto("services")
+        assert "shifts\tno baseline\t50%" in look(page, "skew-listed")
         page.get_by_label("Search groups, features and services").fill("shif")
         with page.expect_navigation():
             page.keyboard.press("Enter")
         follow(page, "shifts")
-        assert re.search(r"1 of 2 answers.*trips\s+50\S*\s+correction", look(page, "skew"), re.DOTALL)
+        assert re.search(r"50 of 100 answers.*trips\s+50\S*\s+correction", look(page, "skew"), re.DOTALL)
         page.goto("groups/crew")
         follow(page, "Browse the records")
         look(page, "records")

@@ -1,4 +1,4 @@
-//! The first page: what has drifted or failed, and all feature groups.
+//! The first page: what has skew, has drifted or has failed, and all feature groups.
 
 use std::sync::Arc;
 
@@ -39,13 +39,15 @@ pub(crate) async fn list(visit: &Visit) -> Result<Page, Error> {
         .zip(profiles)
         .map(|(group, profile)| row(visit, group, profile))
         .collect::<Result<Vec<_>, _>>()?;
+    let is_listed = |log: &FeatureGroup| rows.iter().any(|row| row.group.id == log.id);
+    let skewed = super::monitoring::skew_findings(visit, &super::services::visible_services(visit)?, is_listed)?;
     let (shown, pages) = paginate(visit, &rows);
     let header = ["Feature group", "Drift", "Expectations", "Newest event", "Events", "Most nulls", "Features", "Tags"];
     let body = html! {
         h1 { "Feature groups" }
         (search_form("Name of a group or feature, owner, or tag", visit))
         #live {
-            (findings(&rows))
+            (findings(&rows, skewed))
             section {
                 @if !rows.is_empty() {
                     (table("Feature groups", &header, html! { @for row in shown { (table_row(visit, row)) } }))
@@ -106,21 +108,21 @@ fn row(visit: &Visit, group: Arc<FeatureGroup>, profile: Option<StoredProfile>) 
     Ok(Row { group, profile: Some(profile) })
 }
 
-/// The failed expectations and the drifted features of all groups.
-fn findings(rows: &[Row]) -> Markup {
+/// The lines about skew, and then the failed expectations and the drifted features of all groups.
+fn findings(rows: &[Row], skewed: Vec<Markup>) -> Markup {
     let profiles = || rows.iter().filter_map(|row| row.profile.as_deref());
     let failed = profiles().flat_map(|profile| {
         let failed = profile.expectations.iter().filter(|result| result.state() == ExpectationState::Failed);
         failed.map(|result| html! { (group_link(&profile.feature_group)) ": " code { (result.expectation) } " has failed: " (result.observed) })
     });
     let drifted = profiles().flat_map(super::monitoring::findings);
-    let all: usize =
-        profiles().map(|profile| profile.failed_count() + profile.drifted_count() + profile.lost_baselines.len()).sum();
+    let of_groups = profiles().map(|it| it.failed_count() + it.drifted_count() + it.lost_baselines.len());
+    let all = skewed.len() + of_groups.sum::<usize>();
     html! {
         @if all > 0 {
             section.bad {
                 h2 { (counted(all, "finding")) }
-                ul { @for finding in failed.chain(drifted).take(FINDINGS_MAX) { li { (finding) } } }
+                ul { @for finding in skewed.into_iter().chain(failed).chain(drifted).take(FINDINGS_MAX) { li { (finding) } } }
                 @if all > FINDINGS_MAX { p { "The others are on the pages of their groups." } }
             }
         }

@@ -1,10 +1,14 @@
 //! The sections about drift, skew and freshness, which several pages share.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use futures::future::join_all;
-use granary_catalog::{FeatureService, ServiceVersion};
-use granary_proto::v1::{Drift, FeatureGroupProfile, FeatureProfile};
+use granary_auth::Action;
+use granary_catalog::{CatalogView, FeatureService, ServiceVersion};
+use granary_proto::v1::{Drift, FeatureGroupProfile, FeatureProfile, Skew};
+use granary_statistics::ROWS_MIN;
+use granary_types::{Error, FeatureGroup};
 use maud::{Markup, html};
 
 use crate::Visit;
@@ -14,6 +18,8 @@ use crate::profile_text::{AGE_COLUMNS, age_rows};
 use crate::skew_text::{SKEW_COLUMNS, skew_rows, skew_summary};
 
 const FINDINGS_MAX: usize = 20;
+/// A higher share of differing answers is a finding, as for the alert `GranaryServingSkew`.
+const SKEW_MAX: f64 = 0.05;
 
 /// Says which values were compared with which baseline, and what has changed.
 pub(super) fn comparison(drift: &Drift) -> Markup {
@@ -91,6 +97,93 @@ pub(super) async fn skew(visit: &Visit, service: &FeatureService, version: &Serv
             }
         }
     }
+}
+
+/// The log to which a version writes now.
+fn active_log<'a>(
+    catalog: &'a CatalogView,
+    service: &FeatureService,
+    version: &ServiceVersion,
+) -> Option<&'a Arc<FeatureGroup>> {
+    version.logging.as_ref().and(catalog.serving_log(service, version))
+}
+
+/// The skew of a log whose profile the page has asked for. `None` if no answer was compared, or the visitor may not see the skew.
+fn cached_skew(visit: &Visit, log: &Arc<FeatureGroup>) -> Result<Option<Skew>, Error> {
+    let skew = visit.console.profiles.skew(log).map(|stored| stored.for_caller(&visit.caller, log)).transpose()?;
+    Ok(skew.flatten().filter(|skew| skew.compared_rows > 0))
+}
+
+fn differing_share(skew: &Skew) -> f64 {
+    skew.differing_rows as f64 / skew.compared_rows as f64
+}
+
+fn is_finding(skew: &Skew) -> bool {
+    skew.compared_rows >= ROWS_MIN as u64 && differing_share(skew) > SKEW_MAX
+}
+
+/// A line for each logged version of the services whose skew is high, if `is_listed` holds for the version's log.
+pub(super) fn skew_findings(
+    visit: &Visit,
+    services: &[Arc<FeatureService>],
+    is_listed: impl Fn(&FeatureGroup) -> bool,
+) -> Result<Vec<Markup>, Error> {
+    let (catalog, mut lines) = (visit.console.query.catalog(), Vec::new());
+    for (service, version) in services.iter().flat_map(|service| service.versions.iter().map(move |it| (service, it))) {
+        let Some(log) = active_log(&catalog, service, version).filter(|log| is_listed(log)) else { continue };
+        lines.extend(cached_skew(visit, log)?.filter(is_finding).map(|skew| html! {
+            a href=(service_url(&service.name, version.version)) { (service.name) "@" (version.version) }
+            " has skew: " (percent(differing_share(&skew))) " of its answers differ from a training set"
+            @if let Some(most) = skew.causes.first() { " (most frequent cause: " (most.cause.replace('_', " ")) ")" }
+        }));
+    }
+    Ok(lines)
+}
+
+/// For the current version of each service, a table cell with its drift and a cell with its skew.
+pub(super) async fn verdict_cells(visit: &Visit, services: &[Arc<FeatureService>]) -> Result<Vec<Markup>, Error> {
+    let catalog = visit.console.query.catalog();
+    let mut groups = BTreeMap::new();
+    for service in services {
+        let version = service.version(0)?;
+        let tables = version.selections.iter().filter_map(|it| catalog.table_of(it.group));
+        groups.extend(tables.chain(active_log(&catalog, service, version)).map(|it| (it.id, Arc::clone(it))));
+    }
+    let (groups, mut profiles) = (Vec::from_iter(groups.into_values()), BTreeMap::new());
+    for (group, stored) in groups.iter().zip(visit.console.profiles.of(&groups).await) {
+        if let Some((stored, _)) = stored.zip(visit.caller.may_read(Action::ReadHistory, group)?) {
+            profiles.insert(group.id, stored.for_caller(&visit.caller, group)?);
+        }
+    }
+    let cells = |service: &Arc<FeatureService>| {
+        let version = service.version(0)?;
+        let reference = format!("{}@{}", service.name, version.version);
+        let tables: BTreeSet<_> =
+            version.selections.iter().filter_map(|it| Some(catalog.table_of(it.group)?.id)).collect();
+        let features = tables.iter().filter_map(|id| profiles.get(id)).flat_map(|profile| &profile.features);
+        let verdicts: Vec<bool> = features
+            .filter_map(|it| it.drifts.iter().filter(|it| it.feature_service == reference).map(|it| it.drifted).max())
+            .collect();
+        let log = active_log(&catalog, service, version);
+        Ok(html! {
+            td.nowrap {
+                @match verdicts.iter().filter(|has_drifted| **has_drifted).count() {
+                    _ if version.baseline.is_none() => (muted("no baseline")),
+                    _ if verdicts.is_empty() => (muted("not compared")),
+                    0 => (badge(true, "stable")),
+                    drifted => (badge(false, &format!("{drifted} drifted"))),
+                }
+            }
+            td.nowrap {
+                @match log.map(|log| cached_skew(visit, log)).transpose()? {
+                    Some(Some(skew)) => span.badge.bad[is_finding(&skew)] { (percent(differing_share(&skew))) },
+                    Some(None) => (muted("not known")),
+                    None => (muted("not logged")),
+                }
+            }
+        })
+    };
+    services.iter().map(cells).collect()
 }
 
 /// The baseline of a version of a service, what has drifted from it, and the ages of what the version has served.

@@ -39,16 +39,18 @@ pub(super) fn is_found(search: &str, service: &FeatureService) -> bool {
     matches(search, [&service.name, &service.description].into_iter().chain(tags).map(String::as_str))
 }
 
-pub(crate) fn list(visit: &Visit) -> Result<Page, Error> {
+pub(crate) async fn list(visit: &Visit) -> Result<Page, Error> {
     visit.caller.authorize(Action::ListFeatureServices, Resource::Cluster)?;
     let (mut services, catalog) = (visible_services(visit)?, visit.console.query.catalog());
     services.retain(|service| is_found(visit.parameter("q"), service));
     let (shown, pages) = paginate(visit, &services);
+    let verdicts = monitoring::verdict_cells(visit, shown).await?;
     let rows = html! {
-        @for service in shown {
+        @for (service, verdicts) in shown.iter().zip(verdicts) {
             @let (current, newest) = (service.version(0)?, service.newest());
             tr {
                 th scope="row" { a href=(url(&format!("services/{}", service.name))) { (service.name) } }
+                (verdicts)
                 td { (current.version) @if newest.version != current.version { " " span.badge { (newest.version) " is not ready" } } }
                 td { (count(current.feature_count() as u64)) }
                 td { (with_commas(current.selections.iter().filter_map(|it| Some(group_link(&catalog.group_by_id(it.group)?.short_reference()))))) }
@@ -65,7 +67,7 @@ pub(crate) fn list(visit: &Visit) -> Result<Page, Error> {
                 p { "There is none to show. A feature service is the list of features that a model reads. This creates one:" }
                 pre { "granary feature-service create fraud --with users:trips,country --with merchants" }
             } @else {
-                (table("Feature services", &["Service", "Current version", "Features", "Feature groups", "Changed", "Description and tags"], rows))
+                (table("Feature services", &["Service", "Drift", "Skew", "Current version", "Features", "Feature groups", "Changed", "Description and tags"], rows))
                 (pages)
             }
         }

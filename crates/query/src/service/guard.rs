@@ -13,7 +13,7 @@ use object_store::{ObjectStoreExt, PutMode};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Status};
 
-use super::{Inner, QueryService, StoredProfile};
+use super::{Inner, QueryService, StoredProfile, StoredSkew};
 use crate::Error;
 
 /// A query service that returns no rows and no statistics without a caller. Servers keep only this, so a handler cannot
@@ -47,6 +47,15 @@ impl GuardedQueryService {
     pub async fn stored_profile(&self, group: &FeatureGroup) -> Result<Option<StoredProfile>, granary_types::Error> {
         let profile = StatisticsStore::new(&self.inner.warehouse, group)?.profile().await?;
         Ok(profile.map(|profile| StoredProfile::new(group.id, profile)))
+    }
+
+    /// The skew of a serving log as it was last measured.
+    ///
+    /// # Errors
+    /// Those of the object store.
+    pub async fn stored_skew(&self, log: &FeatureGroup) -> Result<Option<StoredSkew>, granary_types::Error> {
+        let report = StatisticsStore::new(&self.inner.warehouse, log)?.skew().await?;
+        Ok(report.map(|report| StoredSkew::new(log.id, report)))
     }
 
     /// Checks that the nodes and the warehouse belong to the cluster of this process's catalog (ID-1). Every call does.

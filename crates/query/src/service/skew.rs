@@ -16,19 +16,44 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use granary_auth::{Action, Caller, Resource};
 use granary_catalog::{CatalogView, ServiceVersion};
-use granary_proto::v1::{MeasureSkewRequest, SkewReport};
+use granary_proto::v1::{MeasureSkewRequest, Skew, SkewReport};
 use granary_statistics::StatisticsStore;
 use granary_types::serving_log::LOG_DELAY_MAX;
-use granary_types::{ApiError, ErrorKind, FeatureGroup};
+use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId};
 
 use super::{Inner, QueryService};
 use crate::sql::Cancellation;
-use crate::{Error, authorize_files};
+use crate::{Error, authorize_files, may_read_files};
 
 /// The name of the call in metrics and traces.
 pub(super) const METHOD: &str = "measure_skew";
 /// The length of the default period.
 const PERIOD_US: i64 = 86_400_000_000;
+
+/// The last measured skew of whole answers. It can be cached for all callers, because reading it takes a caller.
+#[derive(Debug, Clone)]
+pub struct StoredSkew {
+    log: FeatureGroupId,
+    total: Skew,
+}
+
+impl StoredSkew {
+    pub(super) fn new(log: FeatureGroupId, report: SkewReport) -> Self {
+        Self { log, total: report.total.unwrap_or_default() }
+    }
+
+    /// `None` unless the caller may read the whole log.
+    ///
+    /// # Errors
+    /// `Unavailable` before the policies are loaded.
+    ///
+    /// # Panics
+    /// If the skew is that of another log.
+    pub fn for_caller(self, caller: &Caller, log: &Arc<FeatureGroup>) -> Result<Option<Skew>, ApiError> {
+        assert_eq!(self.log, log.id, "permissions are checked on the skew's own log");
+        Ok(may_read_files(caller, log)?.then_some(self.total))
+    }
+}
 
 impl QueryService {
     /// The skew of a serving log as it was last measured for the default period.
