@@ -75,7 +75,14 @@ impl Context {
             job.watch_purges().await?;
             let reverted = job.unless_stopped(Box::pin(self.revert_rounds(&job, &group, &request))).await;
             match reverted {
-                Ok(reverted) => Ok(Outcome::Revert(RevertResponse { applied: apply, with_updates, ..reverted })),
+                Ok(reverted) => Ok(Outcome::Revert(RevertResponse {
+                    applied: apply,
+                    with_updates,
+                    written_from_us,
+                    written_until_us,
+                    principal,
+                    ..reverted
+                })),
                 Err(error) if job.has_begun_change() => {
                     Err(unfinished("revert", self.query.explain_missing_file(error.into()).await))
                 }

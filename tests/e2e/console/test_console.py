@@ -192,6 +192,11 @@ def test_records_are_browsed_and_skew_and_reverts_are_shown(browser, cluster):
         page.goto("groups/crew/record?id=1")
         look(page, "reverted")
         assert [("666" in row, "reverted" in row) for row in page.locator("tr.reverted").all_text_contents()] == [(True, True)]
+        page.goto("groups/crew?update")
+        follow(page, "List the reverted events")
+        assert [("666" in row) for row in page.locator("tbody tr").all_text_contents()] == [True]
+        follow(page, "Jobs")
+        assert f"Took back 1 event of 1 record, written from {since[:19]}" in look(page, "jobs")
     cluster.history.granary("sql", "SELECT max(trips) FROM crew")
     usage = lambda: cluster.history.granary("feature-group", "usage", "crew")
     wait_until(lambda: re.search(r"query\s+admin\s+1\s", usage()), 30, "the usage")

@@ -98,7 +98,8 @@ fn features(visit: &Visit, group: &FeatureGroup, profile: Option<&FeatureGroupPr
                 p.muted {
                     "The figures are of recent writes. " (ESTIMATE_LEGEND)
                     @if profile.reverted_rows > 0 {
-                        " They leave out " (count(profile.reverted_rows)) " rows that were reverted, or written by a revert."
+                        " They leave out " (count(profile.reverted_rows)) " rows that were reverted, or written by a revert. "
+                        a href=(sql_url(&reverted_events_sql(group))) { "List the reverted events" }
                     }
                 }
             }
@@ -109,6 +110,18 @@ fn features(visit: &Visit, group: &FeatureGroup, profile: Option<&FeatureGroupPr
             }
         }
     }
+}
+
+/// The query for the events that reverts have taken back, those of the last revert first.
+fn reverted_events_sql(group: &FeatureGroup) -> String {
+    let (table, key) = (group.short_reference(), &group.record_identifier_feature().name);
+    format!(
+        "WITH reverts AS (\n  SELECT \"{key}\" AS record, granary_reverted_stamp AS stamp, min(write_time) AS reverted_at\n  \
+        FROM \"{table}$raw\" WHERE granary_reverted_stamp IS NOT NULL GROUP BY 1, 2)\n\
+        SELECT reverts.reverted_at AS granary_reverted_at, events.* FROM \"{table}$raw\" AS events\n\
+        JOIN reverts ON events.\"{key}\" = reverts.record AND events.granary_write_stamp = reverts.stamp\n\
+        WHERE events.granary_operation NOT LIKE 'restore-%' ORDER BY 1 DESC"
+    )
 }
 
 fn feature_row(group: &FeatureGroup, feature: &Feature, profile: Option<&FeatureProfile>) -> Markup {

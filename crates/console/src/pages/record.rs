@@ -19,14 +19,19 @@ const EVENTS_MAX: usize = 30;
 /// The range of fewer rows is too narrow to judge a value by.
 const RANGE_ROWS_MIN: u64 = 1_000;
 /// The columns of an event before its features.
-const PROVENANCE: &str = "granary_event_time, \
+const PROVENANCE: &str = "granary_event_time, granary_principal, \
     CASE WHEN granary_sequence IS NULL THEN granary_operation || ', from a file' ELSE granary_operation END AS granary_how, \
-    write_time, granary_principal";
+    write_time";
+const PRINCIPAL: usize = 1;
+const OPERATION: usize = 2;
+const WRITE_TIME: usize = 3;
 const FIRST_FEATURE: usize = 4;
-/// The last two columns: the stamp of the row, and for the marker of a revert the stamp of the events that it takes back.
-const STAMPS: &str = "granary_write_stamp, granary_reverted_stamp";
+/// The last columns: for the marker of a restore the stamp of the restore; the stamp of the row; and for the marker of a revert the stamp
+/// of the events that it takes back.
+const STAMPS: &str = "granary_effective_stamp, granary_write_stamp, granary_reverted_stamp";
 /// A marker has the event time of the events that it takes back, so it comes before them.
-const ORDER: &str = "ORDER BY granary_event_time DESC, granary_event_nanos DESC, granary_write_stamp DESC";
+const ORDER: &str = "ORDER BY granary_event_time DESC, granary_event_nanos DESC, granary_write_stamp DESC, \
+    granary_effective_stamp DESC NULLS LAST";
 
 pub(super) fn form(group: &FeatureGroup, identifier: &str) -> Markup {
     html! {
@@ -93,20 +98,25 @@ async fn history(
     };
     let rest = format!("FROM \"{}$raw\" WHERE \"{}\" = {literal} {ORDER}", group.short_reference(), key.name);
     let columns: String = features.iter().map(|feature| format!(", \"{}\"", feature.name)).collect();
-    Ok((
-        run(visit, &format!("SELECT {PROVENANCE}{columns}, {STAMPS} {rest} LIMIT {EVENTS_MAX}"), EVENTS_MAX).await?,
-        format!("SELECT * {rest}"),
-    ))
+    let mut rows =
+        run(visit, &format!("SELECT {PROVENANCE}{columns}, {STAMPS} {rest} LIMIT {EVENTS_MAX}"), EVENTS_MAX).await?;
+    for cells in &mut rows.cells {
+        // The marker of a restore is a copy of an event, also of its write time.
+        if let Some(stamp) = cells[FIRST_FEATURE + features.len()].as_deref().and_then(|it| it.parse::<i64>().ok()) {
+            cells[WRITE_TIME] = Some(time(stamp / 1_000));
+        }
+    }
+    Ok((rows, format!("SELECT * {rest}")))
 }
 
 fn online_facts(visit: &Visit, record: &OnlineRecord, history: Option<&Rows>) -> Markup {
     let (event_us, now_us) = (record.event_time.micros(), visit.now_us());
     let is_online_event = |cells: &&Vec<Option<String>>| {
-        let is_put = cells[1].as_deref().is_some_and(|how| how.starts_with("put"));
+        let is_put = cells[OPERATION].as_deref().is_some_and(|how| how.starts_with("put"));
         cells[0].as_deref() == Some(&time(event_us)) && is_put && history.is_some_and(|rows| !is_reverted(rows, cells))
     };
     let writer = match history.and_then(|rows| rows.cells.iter().find(is_online_event)) {
-        Some(cells) => cells[3].as_ref().map_or_else(|| muted("anonymous"), |principal| html! { (principal) }),
+        Some(cells) => cells[PRINCIPAL].as_ref().map_or_else(|| muted("anonymous"), |principal| html! { (principal) }),
         None => muted("not in the history"),
     };
     facts([
@@ -183,7 +193,7 @@ fn is_outside<T: PartialOrd>(sorted: &[T], value: &T) -> bool {
 }
 
 fn events(rows: &Rows, features: &[&Feature]) -> Markup {
-    let header: Vec<&str> = ["Event time", "Operation", "Write time", "Written by"]
+    let header: Vec<&str> = ["Event time", "Written by", "Operation", "Write time"]
         .into_iter()
         .chain(features.iter().map(|it| it.name.as_str()))
         .collect();
@@ -194,7 +204,7 @@ fn events(rows: &Rows, features: &[&Feature]) -> Markup {
             tr.reverted[is_reverted(rows, cells)] {
                 @for (column, cell) in cells[..header.len()].iter().enumerate() {
                     td.changed[column >= FIRST_FEATURE && before.is_some_and(|before| before[column] != *cell)] {
-                        @match cell { Some(text) => (text), None => (muted(if column == 3 { "anonymous" } else { "null" })) }
+                        @match cell { Some(text) => (text), None => (muted(if column == PRINCIPAL { "anonymous" } else { "null" })) }
                         @if column == 0 && is_reverted(rows, cells) { " " (badge(false, "reverted")) }
                     }
                 }
