@@ -183,6 +183,9 @@ def test_records_are_browsed_and_skew_and_reverts_are_shown(browser, cluster):
             page.keyboard.press("Enter")
         follow(page, "shifts")
         assert re.search(r"50 of 100 answers.*trips\s+50\S*\s+correction", look(page, "skew"), re.DOTALL)
+        with page.expect_navigation():
+            page.get_by_role("region", name="Skew").get_by_role("link").click()
+        assert "666" in page.inner_text("tbody"), "the example is a row of the log"
         page.goto("groups/crew")
         follow(page, "Browse the records")
         look(page, "records")

@@ -8,12 +8,13 @@ use granary_auth::Action;
 use granary_catalog::{CatalogView, FeatureService, ServiceVersion};
 use granary_proto::v1::{Drift, FeatureGroupProfile, FeatureProfile, Skew};
 use granary_statistics::ROWS_MIN;
+use granary_types::serving_log::LOG_ID;
 use granary_types::{Error, FeatureGroup};
-use maud::{Markup, html};
+use maud::{Markup, Render, html};
 
 use crate::Visit;
 use crate::format::{age, counted, percent};
-use crate::layout::{badge, feature_link, group_link, muted, service_url, table, training_set_link};
+use crate::layout::{badge, feature_link, group_link, muted, service_url, sql_url, table, training_set_link};
 use crate::profile_text::{AGE_COLUMNS, age_rows};
 use crate::skew_text::{SKEW_COLUMNS, skew_rows, skew_summary};
 
@@ -63,11 +64,22 @@ pub(super) fn drift_of_group(profile: &FeatureGroupProfile) -> Markup {
 
 /// Empty without records and reads.
 pub(super) fn ages(rows: Vec<Vec<String>>) -> Markup {
-    html! { @if !rows.is_empty() { section { h2 { "Freshness" } (table("Freshness", &AGE_COLUMNS, text_rows(&rows))) } } }
+    html! { @if !rows.is_empty() { section { h2 { "Freshness" } (labelled_table("Freshness", &AGE_COLUMNS, &rows)) } } }
 }
 
-fn text_rows(rows: &[Vec<String>]) -> Markup {
-    html! { @for row in rows { tr { th scope="row" { (row[0]) } @for cell in &row[1..] { td { (cell) } } } } }
+/// A table whose rows become paragraphs on a small screen, so that no figure is off the screen.
+fn labelled_table(name: &str, header: &[&str], rows: &[Vec<impl Render>]) -> Markup {
+    let cells =
+        |row: &[_]| html! { @for (cell, label) in row.iter().zip(header).skip(1) { td data-label=(label) { (cell) } } };
+    table(name, header, html! { @for row in rows { tr { th scope="row" { (row[0]) } (cells(row)) } } })
+}
+
+/// A row of [`skew_rows`], whose example leads to its row of the log.
+fn with_example_link(mut texts: Vec<String>, log: &FeatureGroup) -> Vec<Markup> {
+    let example = texts.pop().unwrap_or_default();
+    let id = log.schema.by_ordinal(LOG_ID).map_or("", |feature| &feature.name);
+    let sql = format!("SELECT * FROM \"{}\" WHERE \"{id}\" = '{example}'", log.name);
+    texts.iter().map(Render::render).chain([html! { a href=(sql_url(&sql)) { (example) } }]).collect()
 }
 
 /// The serving log of a version, and its skew as it was last measured.
@@ -78,7 +90,8 @@ pub(super) async fn skew(visit: &Visit, service: &FeatureService, version: &Serv
         return html! { section { h2 { "Skew" } p { "No answer of this version is logged. To compare what it serves with training: " code { (command) } } } };
     };
     let report = visit.query().stored_skew(log).await;
-    let rows = report.iter().flatten().flat_map(skew_rows).take(FINDINGS_MAX).collect::<Vec<_>>();
+    let rows = report.iter().flatten().flat_map(skew_rows).take(FINDINGS_MAX);
+    let rows: Vec<_> = rows.map(|row| with_example_link(row, log)).collect();
     html! {
         section.bad[!rows.is_empty()] {
             h2 { "Skew" }
@@ -87,7 +100,7 @@ pub(super) async fn skew(visit: &Visit, service: &FeatureService, version: &Serv
                 Ok(None) => p { "It has not been measured yet. To measure it now: " code { "granary feature-service skew " (service.name) "@" (version.version) } },
                 Err(error) => p { "It cannot be shown: " (error) "." },
             }
-            @if !rows.is_empty() { (table("Skew", &SKEW_COLUMNS, text_rows(&rows))) }
+            @if !rows.is_empty() { (labelled_table("Skew", &SKEW_COLUMNS, &rows)) }
             p.muted {
                 @match &version.logging {
                     Some(logging) => { (percent(logging.share)) " of the reads are logged to " },
