@@ -206,6 +206,18 @@ def test_records_are_browsed_and_skew_and_reverts_are_shown(browser, cluster):
     assert re.search(r"salary\s+unused", usage()), "the console's reads are no use"
 
 
+def test_a_service_shows_the_results_of_its_expressions(browser, cluster):
+    create_people(cluster.online, "guests")
+    cluster.online.call("PutRecord", **person("guests", trips=6))
+    cluster.online.call("Define", sql="""CREATE FEATURE SERVICE fares (price Fractional, stops List<String>) AS
+        SELECT guests.trips * request.price AS total, cardinality(request.stops) AS legs""")
+    with visitor(browser, cluster, cluster.admin) as page:
+        page.goto("services/fares?key.id=1&input.price=1.5&input.stops=a,b")
+        assert "total\t9.0\nlegs\t2" in look(page, "expressions")
+        page.goto("services/fares?key.id=1&input.price=much")
+        assert "They cannot be computed" in page.inner_text("main")
+
+
 def test_pages_with_2000_features(browser, cluster):
     names = [f"feature_{index}" for index in range(2_000)]
     features = [f"--feature={name}:Fractional" for name in names]

@@ -2,14 +2,17 @@
 
 use std::sync::Arc;
 
+use arrow::array::Array;
+use arrow::util::display::array_value_to_string;
 use futures::future::join_all;
 use granary_auth::{Action, Resource};
-use granary_catalog::{FeatureService, ServiceSelection};
+use granary_catalog::{FeatureService, ServiceSelection, ServiceVersion};
+use granary_ingest::columns::to_array;
 use granary_proto::signature;
-use granary_proto::v1::LineageNode;
-use granary_router::{GetCommand, OnlineRecord, ValueRef};
+use granary_proto::v1::{FeatureSelection, LineageNode};
+use granary_router::{Column, FeaturesCommand, GetCommand, OnlineRecord, PutColumn, Selection, ServiceRead, ValueRef};
 use granary_types::ttl::is_fresh;
-use granary_types::{Error, Feature, FeatureGroup};
+use granary_types::{Error, ErrorKind, Feature, FeatureGroup, FeatureValue};
 use maud::{Markup, html};
 
 use super::record::values;
@@ -17,8 +20,8 @@ use super::{lineage, monitoring};
 use crate::Visit;
 use crate::format::{age, count, duration, shortened};
 use crate::layout::{
-    Page, Section, badge, feature_link, group_link, matches, paginate, record_url, search_form, service_url, table,
-    tag_badges, url, with_commas,
+    Page, Section, badge, feature_link, group_link, matches, muted, paginate, record_url, search_form, service_url,
+    table, tag_badges, url, with_commas,
 };
 
 pub(super) fn visible_services(visit: &Visit) -> Result<Vec<Arc<FeatureService>>, Error> {
@@ -91,6 +94,8 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Result<Page, Error> {
             .collect::<Vec<_>>(),
     )
     .await;
+    let computed = Box::pin(computed(visit, name, version)).await;
+    let inputs = version.statement.iter().flat_map(|statement| &statement.request_inputs);
     let monitoring = Box::pin(monitoring::of_service(visit, name, version)).await;
     let skew = Box::pin(monitoring::skew(visit, service, version)).await;
     let lineage = lineage::section(visit, &format!("{name}@{}", version.version), LineageNode::SERVICE).await;
@@ -100,9 +105,13 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Result<Page, Error> {
         (skew)
         form {
             @for key in keys { label { (key) input name={ "key." (key) } value=(visit.parameter(&format!("key.{key}"))); } }
+            @for input in inputs {
+                label { "request." (input.name) input name={ "input." (input.name) } value=(visit.parameter(&format!("input.{}", input.name))); }
+            }
             label { "Version" select name="version" { @for other in &service.versions { option selected[other == version] { (other.version) } } } }
-            button { @if version.statement.is_some() { "Show what the service reads" } @else { "Show what the model gets" } }
+            button { "Show what the model gets" }
         }
+        (computed)
         @if let Some(statement) = &version.statement { section { h2 { "Definition" } pre tabindex="0" { (statement.sql) } } }
         @for section in sections { (section) }
         (lineage)
@@ -126,6 +135,91 @@ fn heading(service: &FeatureService, version: u32) -> Markup {
             }
         }
     }
+}
+
+/// The values of the expressions, if the version has any and the visitor has given all keys.
+async fn computed(visit: &Visit, name: &str, version: &ServiceVersion) -> Markup {
+    let keys: Vec<_> =
+        version.selections.iter().map(|it| vec![visit.parameter(&format!("key.{}", it.keys)).to_owned()]).collect();
+    if version.statement.as_ref().is_none_or(|it| it.computed_features.is_empty())
+        || keys.iter().any(|it| it[0].is_empty())
+    {
+        return Markup::default();
+    }
+    let row = |(name, value): &(String, Option<String>)| {
+        html! {
+            tr { th scope="row" { (name) } td.wraps { @match value { Some(text) => code { (shortened(text)) }, None => (muted("null")) } } }
+        }
+    };
+    html! {
+        section {
+            h2 { "Expressions" }
+            @match evaluate(visit, name, version.version, keys).await {
+                Ok(values) => (table("Expressions", &["Feature", "Value"], html! { @for value in &values { (row(value)) } })),
+                Err(error) => p { "They cannot be computed: " (error) "." },
+            }
+        }
+    }
+}
+
+/// The name and the value of each expression. `keys` has a list for each selection. The read is not made in the name of the service, so that
+/// neither its serving log nor its served values get the read.
+async fn evaluate(
+    visit: &Visit,
+    name: &str,
+    version: u32,
+    keys: Vec<Vec<String>>,
+) -> Result<Vec<(String, Option<String>)>, Error> {
+    let router = visit.router();
+    let (_, selections, mut computed) = router.prepare_service(name, version, Vec::new()).await?;
+    if let Some(ServiceRead { plan, inputs }) = &mut computed {
+        inputs.extend(
+            plan.service
+                .request_inputs
+                .iter()
+                .map(|it| input_column(it, visit.parameter(&format!("input.{}", it.name))))
+                .collect::<Result<Vec<_>, _>>()?,
+        );
+    }
+    let selection = |(keys, it): (usize, FeatureSelection)| Selection {
+        group: it.feature_group,
+        features: it.feature_names,
+        keys,
+        look_back_seconds: (it.look_back_seconds > 0).then_some(it.look_back_seconds),
+        role: it.role,
+        outputs: it.outputs,
+    };
+    let selections = selections.into_iter().enumerate().map(selection).collect();
+    let mut read = router
+        .get_features(FeaturesCommand { keys, selections, computed, ..FeaturesCommand::default() })
+        .await?
+        .selections;
+    if let Some((_, error)) = read.iter().find_map(|it| it.failures.first()) {
+        return Err(error.clone());
+    }
+    let Some(results) = read.pop() else { return Ok(Vec::new()) };
+    let value =
+        |(index, column): (usize, &Column)| Ok((results.column_name(index).to_owned(), first_text(column.clone())?));
+    results.columns.iter().enumerate().map(value).collect()
+}
+
+/// An empty text is null, and commas separate the elements of a collection.
+fn input_column(input: &Feature, text: &str) -> Result<PutColumn, Error> {
+    let elements = || Vec::from_iter(text.trim_matches(['[', ']']).split(',').map(|it| it.trim().to_owned()));
+    let value = match input.collection {
+        _ if text.is_empty() => None,
+        Some(_) => Some(FeatureValue::parse_collection(input, &elements())?),
+        None => Some(FeatureValue::parse(input, text)?),
+    };
+    let mut column = Column::new(input, 1);
+    column.push_optional(value.as_ref());
+    Ok(PutColumn { feature: input.name.clone(), present: column.present, values: column.values })
+}
+
+fn first_text(column: Column) -> Result<Option<String>, Error> {
+    let text =
+        to_array(column).and_then(|array| array.is_valid(0).then(|| array_value_to_string(&array, 0)).transpose());
+    text.map_err(|error| Error::new(ErrorKind::Internal, format!("show a value: {error}")))
 }
 
 /// The features of one group, with their values if the visitor has given its key.
