@@ -71,9 +71,7 @@ async fn profiles_of(visit: &Visit, sets: &[SavedTrainingSet]) -> Result<Profile
 
 fn describe(visit: &Visit, set: &SavedTrainingSet, profiles: &Profiles) -> Markup {
     let rows = html! {
-        @for ((join, id), index) in set.joins.iter().zip(&set.feature_group_ids).zip(0_u32..) {
-            (join_row(set, join, profiles.get(set.view_ids.get(&index).unwrap_or(id)).map(|it| &**it)))
-        }
+        @for (join, id) in set.joins.iter().zip(&set.feature_group_ids) { (join_row(set, join, profiles.get(id).map(|it| &**it))) }
     };
     html! {
         section {
@@ -97,8 +95,10 @@ fn describe(visit: &Visit, set: &SavedTrainingSet, profiles: &Profiles) -> Marku
     }
 }
 
+/// The profile of a window view is that of its source.
 fn join_row(set: &SavedTrainingSet, join: &JoinedFeatureGroup, profile: Option<&FeatureGroupProfile>) -> Markup {
     let (group, features) = (&join.feature_group, profile.iter().flat_map(|profile| &profile.features));
+    let profiled = profile.map_or(group, |profile| &profile.feature_group);
     let compared: Vec<_> = features.filter(|it| it.drifts.iter().any(|drift| drift.training_set == set.name)).collect();
     let drifted: Vec<_> =
         compared.iter().filter(|feature| feature.findings().any(|drift| drift.training_set == set.name)).collect();
@@ -110,7 +110,7 @@ fn join_row(set: &SavedTrainingSet, join: &JoinedFeatureGroup, profile: Option<&
                 @else if drifted.is_empty() { (badge(true, "stable")) }
                 @else {
                     (badge(false, &format!("{} drifted", drifted.len())))
-                    " " (with_commas(drifted.iter().take(FEATURES_MAX).map(|feature| feature_link(group, &feature.name))))
+                    " " (with_commas(drifted.iter().take(FEATURES_MAX).map(|feature| feature_link(profiled, &feature.name))))
                 }
             }
             td { @if let Some(AsOf::Version(version)) = join.as_of { (version) } }
