@@ -2,7 +2,7 @@
 
 use granary_proto::v1::FeatureGroupProfile;
 
-use crate::format::{count, duration, percent, time};
+use crate::format::{count, counted, duration, percent, time};
 
 /// The header of [`age_rows`].
 pub const AGE_COLUMNS: [&str; 7] = ["Of", "Median age", "95%", "Oldest", "Not found", "Expired", "Computed from"];
@@ -42,7 +42,8 @@ pub fn age_rows(profile: &FeatureGroupProfile, now_us: i64) -> Vec<Vec<String>> 
     });
     let served = profile.served.iter().map(|served| {
         let ages = PERCENTILES.map(|it| served.age_percentiles_seconds.get(it).copied());
-        let sample = format!("{} sampled reads since {}", count(served.sampled_reads), time(served.first_read_us));
+        let sample =
+            format!("{} since {}", counted(served.sampled_reads as usize, "sampled read"), time(served.first_read_us));
         row(
             format!("served to {}", served.reader()),
             ages,

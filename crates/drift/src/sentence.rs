@@ -40,10 +40,11 @@ pub(crate) fn predicate(property: Property, condition: Condition, example: Optio
     }
 }
 
-/// "since" a time, or "from" one time "to" another.
+/// "since" a time, "at" a time, or "from" one time "to" another.
 pub(crate) fn times(interval: Interval) -> String {
     match interval.last_us {
         None => format!("since {}", time(interval.first_us)),
+        Some(last_us) if time(last_us) == time(interval.first_us) => format!("at {}", time(last_us)),
         Some(last_us) => format!("from {} to {}", time(interval.first_us), time(last_us)),
     }
 }

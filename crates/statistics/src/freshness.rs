@@ -173,9 +173,10 @@ fn judge(rule: &Rule, profile: &FeatureGroupProfile, now_us: i64) -> Option<(Exp
             )
         }
         (Rule::RecordAge(percent, most), _) => match of_records(*percent) {
-            Some(age) => {
-                (state(age, *most), format!("{percent}% of the online records are at most {} old", age_text(age)))
-            }
+            Some(age) => (
+                state(age, *most),
+                format!("the {percent}% quantile of the ages of the online records is {}", age_text(age)),
+            ),
             None => (ExpectationState::Unknown, "no online record was seen".to_owned()),
         },
         _ => return None,
