@@ -203,7 +203,7 @@ def test_records_are_browsed_and_skew_and_reverts_are_shown(browser, cluster):
     cluster.history.granary("sql", "SELECT max(trips) FROM crew")
     usage = lambda: cluster.history.granary("feature-group", "usage", "crew")
     wait_until(lambda: re.search(r"query\s+admin\s+1\s", usage()), 30, "the usage")
-    assert re.search(r"salary\s+unused", usage()), "the console's reads are no use"
+    assert "unused: city, salary" in usage(), "the console's reads are no use"
 
 
 def test_a_service_shows_the_results_of_its_expressions(browser, cluster):
@@ -309,8 +309,8 @@ CREATE OR REPLACE FEATURE SERVICE offers WITH (owner = 'ads') AS SELECT baskets.
         "failing": ("groups/baskets%403", r"Why the view is failing.*zero.*no run yet"),
         "runs": ("groups/baskets/runs", r"6 runs with ends from(.*?Z\s+3\s.*? ms\s+orders: \d+\s+backfill){6}"),
         "old-service": ("services/offers?version=1&key.city=Bonn", r"owner=ads.*gets version 2.*size\s+1111"),
-        "versioned-services": ("services?q=owner%3Dads", r"offers\s+2 3 is not ready"),
-        "jobs": ("jobs?q=baskets", r"backfill\s+baskets"),
+        "versioned-services": ("services?q=owner%3Dads", r"offers\s+no baseline\s+not logged\s+2 3 is not ready"),
+        "jobs": ("jobs?q=baskets", r"backfill\s+succeeded\s+baskets"),
         "lineage": ("lineage", r"baskets@2\s+scheduled view\s+growth\s+orders\s+offers@2"),
     }
     with visitor(browser, cluster, cluster.admin) as page:
