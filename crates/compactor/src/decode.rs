@@ -4,11 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use granary_catalog::CatalogView;
-use granary_offline_store::{OfflineRow, Operation};
-use granary_proto::convert::write_from_wire;
+use granary_offline_store::OfflineRow;
 use granary_proto::internal::{ChangeEvent, Segment};
 use granary_row::RowView;
-use granary_types::{FeatureGroup, FeatureGroupId, StreamId, WriteStamp};
+use granary_types::{FeatureGroup, FeatureGroupId, StreamId};
 
 use crate::Error;
 
@@ -88,44 +87,23 @@ pub fn decode_known(
 impl DecodedEvents {
     /// Adds an event to the rows of its group, or sets `blocked` if it has to wait.
     fn add(&mut self, event: ChangeEvent, catalog: &CatalogView) -> Result<(), String> {
-        let write = event.write.ok_or("it holds no write")?;
-        let (reverted_stamp, merged_stamp) = (write.reverted_stamp.map(WriteStamp), write.merged_stamp.map(WriteStamp));
-        let restored_stamp = write.revert.map(|revert| revert.origin);
-        let write = write_from_wire(write).map_err(|error| error.message)?;
-        let blocked = BlockedEvent { sequence: event.sequence, group: write.group };
-        if catalog.is_dropped(write.group) {
+        let write = event.write.as_ref().ok_or("it holds no write")?;
+        let blocked = BlockedEvent { sequence: event.sequence, group: FeatureGroupId(write.feature_group) };
+        if catalog.is_dropped(blocked.group) {
             return Ok(());
         }
-        let Some(group) = catalog.group_by_id(write.group) else {
+        let Some(group) = catalog.group_by_id(blocked.group) else {
             self.blocked = Some(blocked);
             return Ok(());
         };
-        if !write.targets.offline || group.offline.is_none() {
+        if !write.offline || group.offline.is_none() {
             return Ok(());
         }
-        let schema = RowView::open(&write.row).map_err(|error| error.to_string())?.schema_version();
-        if schema > group.schema.version {
+        let row = OfflineRow::of_event(self.stream, event).map_err(|error| error.message)?;
+        if RowView::open(&row.row).map_err(|error| error.to_string())?.schema_version() > group.schema.version {
             self.blocked = Some(blocked);
             return Ok(());
         }
-        let row = OfflineRow {
-            stream: self.stream,
-            sequence: event.sequence,
-            stamp: WriteStamp(restored_stamp.unwrap_or(event.stamp)),
-            invoked_at_us: write.invoked_at_us,
-            event_time: write.event_time,
-            operation: if restored_stamp.is_some() {
-                Operation::restore(write.kind)
-            } else {
-                Operation::of(write.kind, reverted_stamp)
-            },
-            merged_stamp,
-            is_online: write.targets.online,
-            effective_stamp: restored_stamp.and(Some(WriteStamp(event.stamp))),
-            write_id: write.id,
-            row: write.row,
-            principal: write.principal,
-        };
         let rows = self.groups.entry(group.id);
         rows.or_insert_with(|| GroupRows { group: group.clone(), rows: Vec::new() }).rows.push(row);
         Ok(())

@@ -13,9 +13,13 @@ use arrow::datatypes::DataType;
 use arrow::error::ArrowError;
 use bytes::Bytes;
 use granary_ingest::columns::to_array;
+use granary_proto::convert::write_from_wire;
+use granary_proto::internal::ChangeEvent;
 use granary_row::{RowView, TypedIndex, ValueRef, columns};
 use granary_types::ttl::expires_at;
-use granary_types::{EventTime, Feature, FeatureGroup, FeatureOrdinal, StreamId, WriteId, WriteKind, WriteStamp};
+use granary_types::{
+    ApiError, EventTime, Feature, FeatureGroup, FeatureOrdinal, StreamId, WriteId, WriteKind, WriteStamp,
+};
 
 use crate::Error;
 use crate::table::schema::{arrow_schema, feature_type};
@@ -138,6 +142,35 @@ pub struct OfflineRow {
 }
 
 impl OfflineRow {
+    /// The row of an event of the change log `stream`.
+    ///
+    /// # Errors
+    /// `Invalid` if the event has no valid write.
+    pub fn of_event(stream: StreamId, event: ChangeEvent) -> Result<Self, ApiError> {
+        let write = event.write.ok_or_else(|| ApiError::invalid("it holds no write"))?;
+        let (reverted_stamp, merged_stamp) = (write.reverted_stamp.map(WriteStamp), write.merged_stamp.map(WriteStamp));
+        let restored_stamp = write.revert.map(|revert| revert.origin);
+        let write = write_from_wire(write)?;
+        Ok(Self {
+            stream,
+            sequence: event.sequence,
+            stamp: WriteStamp(restored_stamp.unwrap_or(event.stamp)),
+            invoked_at_us: write.invoked_at_us,
+            event_time: write.event_time,
+            operation: if restored_stamp.is_some() {
+                Operation::restore(write.kind)
+            } else {
+                Operation::of(write.kind, reverted_stamp)
+            },
+            merged_stamp,
+            is_online: write.targets.online,
+            effective_stamp: restored_stamp.and(Some(WriteStamp(event.stamp))),
+            write_id: write.id,
+            row: write.row,
+            principal: write.principal,
+        })
+    }
+
     pub(crate) fn corrupt(&self, reason: impl Into<String>) -> Error {
         Error::CorruptRow { stream: self.stream.to_string(), sequence: self.sequence, reason: reason.into() }
     }
