@@ -18,7 +18,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
-use granary_proto::internal::{ChangeEvent, HeldEvents, ReadSegmentsResponse, Segment, TrimmedGroup, Write};
+use granary_proto::internal::{
+    ChangeEvent, HeldEvents, ReadEventsRequest, ReadSegmentsResponse, Segment, TrimmedGroup, Write,
+};
 use granary_proto::{convert, internal as wire};
 use granary_types::invariants::{Invariant, check};
 use granary_types::mutants::{Mutant, is_planted};
@@ -31,6 +33,8 @@ use crate::Error;
 const FRAME_HEADER_LEN: usize = 8;
 /// Held groups accept writes until their events take this part of the budget.
 const HELD_BUDGET_DIVISOR: u64 = 8;
+/// The most segments that one read of a group's events decodes.
+const READ_SEGMENTS_MAX: usize = 16;
 
 /// How full the change log is, and how that limits writes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -300,6 +304,25 @@ impl ChangeLog {
         self.open.last_events.contains_key(&group) || self.last_events.iter().any(|last| last.contains_key(&group))
     }
 
+    /// The last event of a feature group, trimmed or not; 0 for none.
+    pub(crate) fn last_event_of(&self, group: u32) -> u64 {
+        let mut newest_first =
+            [&self.open.last_events].into_iter().chain(self.last_events.iter().rev().map(|it| &**it));
+        newest_first.find_map(|last| last.get(&group).copied()).or_else(|| self.last_trimmed(group)).unwrap_or(0)
+    }
+
+    /// The frames of the first segments that have events of a feature group after `sequence`, the open segment included. None if such an
+    /// event is trimmed.
+    pub(crate) fn frames_of(&self, group: u32, sequence: u64) -> Vec<Bytes> {
+        if self.last_trimmed(group) > Some(sequence) {
+            return Vec::new();
+        }
+        let has_events = |last: &LastEvents| last.get(&group).is_some_and(|last| *last > sequence);
+        let sealed = self.segments.iter().zip(&self.last_events).filter(|(_, last)| has_events(last));
+        let open = [&self.open].into_iter().filter(|open| has_events(&open.last_events)).map(|_| self.open_events());
+        sealed.map(|(segment, _)| segment.events.clone()).chain(open).take(READ_SEGMENTS_MAX).collect()
+    }
+
     /// The feature groups whose last trimmed event is later than `sequence`.
     pub(crate) fn groups_trimmed_after(&self, sequence: u64) -> Vec<TrimmedGroup> {
         let after = self.trimmed_groups.iter().filter(|(_, last)| **last > sequence);
@@ -504,6 +527,38 @@ pub fn decode_segment(segment: &Segment) -> Result<Vec<ChangeEvent>, Error> {
     Ok(events)
 }
 
+/// The events that a request asks for, among the result of [`ChangeLog::frames_of`].
+pub(crate) fn select_events(frames: Vec<Bytes>, request: &ReadEventsRequest) -> Result<Vec<ChangeEvent>, Error> {
+    let (mut selected, mut bytes) = (Vec::new(), 0);
+    for frames in frames {
+        for event in decode_frames(&skip_until(frames, request.after_sequence), request.after_sequence + 1, true)? {
+            if event.write.as_ref().is_some_and(|write| write.offline && write.feature_group == request.feature_group) {
+                bytes += event.encoded_len();
+                if !selected.is_empty()
+                    && (selected.len() >= request.max_events as usize || bytes > request.max_bytes as usize)
+                {
+                    return Ok(selected);
+                }
+                selected.push(event);
+            }
+        }
+    }
+    Ok(selected)
+}
+
+/// Skips the frames up to an event without decoding them. The sequence number is the first field of an event, after a tag of one byte.
+fn skip_until(mut frames: Bytes, sequence: u64) -> Bytes {
+    let skipped_len = |mut frame: &[u8]| {
+        let len = FRAME_HEADER_LEN + frame.try_get_u32_le().ok()? as usize;
+        let own = prost::encoding::decode_varint(&mut frame.get(size_of::<u32>() + 1..)?).ok()?;
+        (own <= sequence).then_some(len)
+    };
+    while let Some(len) = skipped_len(&frames).filter(|len| *len <= frames.len()) {
+        frames.advance(len);
+    }
+    frames
+}
+
 fn decode_frames(frames: &Bytes, first_sequence: u64, is_sparse: bool) -> Result<Vec<ChangeEvent>, Error> {
     let mut rest = frames.clone();
     let mut events = Vec::new();
@@ -621,6 +676,39 @@ mod tests {
         }
         assert_eq!(snapshot.open_events(), before);
         assert_eq!(pinned.segments, plain.segments);
+    }
+
+    #[test]
+    fn the_events_of_a_group_are_read_from_any_sequence_number_until_they_are_trimmed() {
+        let mut log = ChangeLog::default();
+        // Sequence numbers of one and of two bytes, in three segments and the open segment.
+        for sequence in 1..=200 {
+            log.append(
+                WriteStamp(sequence),
+                Write { feature_group: (sequence % 3) as u32, offline: true, ..Write::default() },
+            );
+            if sequence % 60 == 0 {
+                log.seal(WriteStamp(sequence));
+            }
+        }
+        let read = |log: &ChangeLog, feature_group, after_sequence, max_events, max_bytes| {
+            let request =
+                ReadEventsRequest { feature_group, after_sequence, max_events, max_bytes, ..Default::default() };
+            let events =
+                select_events(log.frames_of(feature_group, after_sequence), &request).expect("they are intact");
+            events.iter().map(|event| event.sequence).collect::<Vec<_>>()
+        };
+        for after in 0..=200 {
+            assert_eq!(
+                read(&log, 1, after, 30, u32::MAX),
+                Vec::from_iter((after + 1..=200).filter(|it| it % 3 == 1).take(30))
+            );
+        }
+        assert_eq!(read(&log, 1, 0, 30, 1), [1]);
+        log.trim(120, &[2]);
+        assert_eq!([117, 118].map(|after| read(&log, 1, after, 1, u32::MAX)), [vec![], vec![121]]);
+        assert_eq!(read(&log, 2, 5, 100, u32::MAX), Vec::from_iter((8..=200).step_by(3)), "a held group");
+        assert_eq!([0, 1, 2, 3].map(|group| log.last_event_of(group)), [198, 199, 200, 0]);
     }
 
     #[test]

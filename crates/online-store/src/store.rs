@@ -7,7 +7,9 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use granary_encryption::Cipher;
-use granary_proto::internal::{ReadSegmentsResponse, ShardCommand, ShardReply, TrimmedGroup};
+use granary_proto::internal::{
+    GroupEvents, ReadEventsRequest, ReadSegmentsResponse, ShardCommand, ShardReply, TrimmedGroup,
+};
 use granary_store::Tree;
 use granary_types::{FeatureGroupId, WriteStamp};
 use prost::Message;
@@ -244,6 +246,30 @@ impl ShardStore {
             applied_index: control.applied_index,
             ..control.change_log.segments_after(sequence, max_bytes)
         }
+    }
+
+    /// The sequence number of the last event of a feature group; 0 for none.
+    pub fn last_event_of(&self, group: FeatureGroupId) -> u64 {
+        self.inner.control.lock().change_log.last_event_of(group.0)
+    }
+
+    /// Reads events of one feature group from the change log. The result has no stream. This is CPU work, so call it outside the async
+    /// threads.
+    ///
+    /// # Errors
+    /// `Segment` for a damaged event.
+    pub fn read_events(&self, request: &ReadEventsRequest) -> Result<GroupEvents, Error> {
+        let control = self.inner.control.lock();
+        let (log, group) = (&control.change_log, request.feature_group);
+        let frames = log.frames_of(group, request.after_sequence);
+        let without_events = GroupEvents {
+            trimmed_sequence: log.last_trimmed(group).unwrap_or(0),
+            last_sequence: log.last_event_of(group),
+            last_stamp: control.last_stamp.0,
+            ..GroupEvents::default()
+        };
+        drop(control);
+        Ok(GroupEvents { events: crate::change_log::select_events(frames, request)?, ..without_events })
     }
 
     /// The last trimmed event of each feature group for which it is later than `sequence`. The group's offline table

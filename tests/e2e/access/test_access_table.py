@@ -126,7 +126,7 @@ GRPC = {
     **dict.fromkeys(
         """Heartbeat Propose ReadCatalogVersion Assign AppendEntries CoalescedHeartbeat Vote PreVote TransferLeader
         VerifyLeader ProbeLeader InstallSnapshot SnapshotProgress FetchSnapshot ReportLogProgress Write Read ReadShards
-        List ReadIndex ReadSegments Acknowledge StateDigests Scrub BatchCommands Erase RemoveTraces
+        List ReadIndex ReadSegments ReadEvents Acknowledge StateDigests Scrub BatchCommands Erase RemoveTraces
         ReadServedSample ForgetServedSample ReportWarehouse ReportProcess Views/Call Shard/Load
         Backup/Poll ReadLog ReadBase CallLeader ReportUsage UsageLedger/GetUsage ReadDailyUsage""".split(), (PEER, {})),
 }

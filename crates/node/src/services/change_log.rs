@@ -1,18 +1,24 @@
-//! The change log's service for compactors: any replica returns sealed segments, and the leader takes acknowledgements.
+//! The change log's service. For compactors, any replica returns sealed segments, and the leader takes acknowledgements. For
+//! subscribers, the leader returns the events of one feature group.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use granary_proto::convert::{status_of, stream_from_wire, stream_to_wire};
-use granary_proto::internal::{self, acknowledge_response, change_log_server::ChangeLog};
-use granary_types::ShardId;
+use granary_proto::internal::{self, acknowledge_response, change_log_server::ChangeLog, read_events_response};
+use granary_types::{FeatureGroupId, ShardId};
 use tonic::{Request, Response, Status};
 
 use super::{ask_store, no_replica, not_leader};
-use crate::replica::error::ReplicaError;
+use crate::replica::Replica;
+use crate::replica::error::{ReplicaError, read_error};
 use crate::replica::registry::Replicas;
 
 /// The most bytes of segments in one response. There is always at least one segment.
 const RESPONSE_BYTES_MAX: u32 = 16 << 20;
+/// The longest wait for an event, and the least time between two checks for it, so that the writes of other groups cause little work.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+const CHECK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The service.
 #[derive(Debug, Clone)]
@@ -61,4 +67,47 @@ impl ChangeLog for ChangeLogService {
         };
         Ok(Response::new(internal::AcknowledgeResponse { result: Some(result) }))
     }
+
+    async fn read_events(
+        &self,
+        request: Request<internal::ReadEventsRequest>,
+    ) -> Result<Response<internal::ReadEventsResponse>, Status> {
+        let mut request = request.into_inner();
+        request.max_bytes = request.max_bytes.min(RESPONSE_BYTES_MAX);
+        let shard = ShardId(request.shard);
+        let replica = self.replicas.get(shard).ok_or_else(|| no_replica(&self.replicas, shard))?;
+        let result = match wait_for_event(&replica, &request).await {
+            Ok(()) => {
+                let store = Arc::clone(replica.store());
+                let read = ask_store(replica.runtime(), move || store.read_events(&request)).await?;
+                let events = read.map_err(|error| Status::data_loss(error.to_string()))?;
+                read_events_response::Result::Events(internal::GroupEvents {
+                    stream: Some(stream_to_wire(replica.stream())),
+                    ..events
+                })
+            }
+            Err(ReplicaError::NotLeader(leader)) => read_events_response::Result::NotLeader(not_leader(leader)),
+            Err(ReplicaError::Failed(error)) => return Err(status_of(&error)),
+        };
+        Ok(Response::new(internal::ReadEventsResponse { result: Some(result) }))
+    }
+}
+
+/// Waits until the replica has all events that were acknowledged before, and then for a new event or the end of the requested wait.
+async fn wait_for_event(replica: &Replica, request: &internal::ReadEventsRequest) -> Result<(), ReplicaError> {
+    replica.wait_applied(replica.group().read_index().await.map_err(read_error)?).await?;
+    let mut applied = replica.group().applied();
+    let has_event = async {
+        while replica.store().last_event_of(FeatureGroupId(request.feature_group)) <= request.after_sequence
+            && applied.changed().await.is_ok()
+        {
+            replica.runtime().sleep(CHECK_INTERVAL).await;
+        }
+    };
+    tokio::select! {
+        biased;
+        () = has_event => {}
+        () = replica.runtime().sleep(WAIT_MAX.min(Duration::from_millis(request.wait_ms.into()))) => {}
+    }
+    replica.check_running()
 }

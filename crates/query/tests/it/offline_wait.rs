@@ -46,6 +46,13 @@ impl ChangeLog for Service {
         Ok(Response::new(response))
     }
 
+    async fn read_events(
+        &self,
+        _: Request<internal::ReadEventsRequest>,
+    ) -> Result<Response<internal::ReadEventsResponse>, Status> {
+        Err(Status::unimplemented("only subscriptions read events"))
+    }
+
     async fn acknowledge(
         &self,
         _: Request<internal::AcknowledgeRequest>,
