@@ -12,6 +12,7 @@ store = granary.connect("http://127.0.0.1:7460")  # or granary.dev()
 from .access import Access, AccessKey, Decision, Identity, Policy
 from .aio import AsyncFeatureGroup, AsyncStore
 from .backup import BackupStatus
+from .changes import Changes, Subscription
 from .consistency import Session
 from .credentials import Credentials
 from .definition_files import Change, Plan, init
@@ -72,6 +73,7 @@ __all__ = [
     "AsyncStore",
     "BackupStatus",
     "Change",
+    "Changes",
     "Conflict",
     "Credentials",
     "DataLoss",
@@ -132,6 +134,7 @@ __all__ = [
     "Skew",
     "SkewReport",
     "Store",
+    "Subscription",
     "Table",
     "Throttled",
     "TlsError",

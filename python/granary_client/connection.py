@@ -286,6 +286,17 @@ class Connection(_ConnectionBase):
             if returns_stream:
                 response.cancel()  # ends the query if the parser has stopped early
 
+    def open_stream(self, method: Method, request: Message) -> Any:
+        """Starts a call without a deadline and without retries, and returns gRPC's iterator of its responses."""
+        if self._queries and method.needs_query_service:
+            return self._queries.open_stream(method, request)
+        self.credentials.refresh()
+        return self._channel().callable(method)(request, metadata=(self.credentials.metadata or ()) + trace_headers())
+
+    def endpoint_of(self, method: Method) -> str:
+        """The endpoint that gets the calls of a method."""
+        return self._queries.endpoint if self._queries and method.needs_query_service else self.endpoint
+
     def _channel(self) -> _Channel:
         # Two threads may both open a channel at first. They share its connection, and the other one is dropped.
         pid = os.getpid()

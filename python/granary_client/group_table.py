@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, TypeVar, overload
 
 from . import control, erasure, history, jobs, offline
+from .changes import Subscription, subscribe_request
 from .connection import BULK_TIMEOUT, Call, Connection
 from .definitions import FeatureGroupDefinition
 from .empty_reads import EmptyReads
@@ -151,6 +152,29 @@ class TableCalls:
         if isinstance(result, Job) or (result and result.rows):
             self._empty_reads.reset(self.name, is_loaded_offline=not online)
         return result
+
+    def subscribe(
+        self,
+        start: str = "now",
+        *,
+        features: Sequence[str] | None = None,
+        until_caught_up: bool = False,
+        retry_for: float = 300.0,
+    ) -> Subscription:
+        """Follows the puts, updates, deletes, expiries and reverts of the group, in order for each record.
+
+        Args:
+            start: `now`, `beginning` for all events that the history still has, or a `Changes.position`.
+            features: By default all that you may read. The key and the event time are always included.
+            until_caught_up: Ends the iteration when it has given all events from before this call.
+            retry_for: Seconds without progress after which the iteration raises the error of a fault.
+
+        Raises:
+            Conflict: Also during the iteration: if the retention has removed events after the position, if a restore
+                has taken back events before the position, or if the position is from another group.
+            InvalidRequest: For a view, and for a group without an offline store.
+        """
+        return Subscription(self._connection, subscribe_request(self.name, start, features), until_caught_up, retry_for)
 
     def history(self, record: RecordKey, *, as_of: AsOf | None = None, wait: bool = True) -> Table:
         """Returns every version of a record, the oldest event time first.

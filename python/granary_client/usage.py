@@ -21,7 +21,8 @@ class PrincipalUsage:
     Attributes:
         principal: `(others)` for all other principals, unless you have the permission `ReadQuotas`.
         kind: `read`, `write` and `load` count records. `query` counts SQL statements, `join` point-in-time joins,
-            and `file` the reads of Parquet files by the S3 API or by an external table.
+            and `file` the reads of Parquet files by the S3 API or by an external table. `feed` counts the events
+            that were sent to subscribers.
         feature_service: Such as `fraud@2`; None for direct use.
         count: In the unit of `kind`.
         last_at: The time of the last use.

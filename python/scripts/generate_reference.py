@@ -45,6 +45,8 @@ CLASSES = [
     granary.ExpectationResult,
     granary.SkewReport,
     granary.Skew,
+    granary.Subscription,
+    granary.Changes,
     granary.ServiceVersion,
     granary.FeatureService,
     granary.ServiceFeature,

@@ -47,6 +47,7 @@ mod show_config;
 mod sql;
 mod statement;
 mod status;
+mod tail;
 mod training_set;
 mod ttl;
 mod usage;
@@ -258,6 +259,9 @@ async fn run(cli: Cli, config: Config, runtime: Runtime) -> anyhow::Result<()> {
             Box::pin(training_set::run(&Context::for_long_calls(&global)?, *args, &config, global.timeout)).await
         }
         Command::Sql(args) => Box::pin(sql::run(args, &config, &global)).await,
+        Command::Tail(args) => {
+            Box::pin(tail::run(&Context::with_timeout(&global, UPLOAD_TIMEOUT)?, args, &runtime, global.timeout)).await
+        }
         Command::ListRecords(args) => scan::list_records(&Context::new(&global)?, args).await,
         Command::Scan(args) => scan::run(&Context::new(&global)?, args, &global).await,
         Command::FeatureService(command @ feature_service::FeatureServiceCommand::Skew(_)) => {

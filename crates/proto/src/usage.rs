@@ -4,7 +4,7 @@ use crate::v1::{FeatureUsage, GroupUsage, PrincipalUsage};
 
 impl GroupUsage {
     /// The counts of all principals, for each of [`PrincipalUsage::KINDS`].
-    pub fn totals(&self) -> [u64; 6] {
+    pub fn totals(&self) -> [u64; PrincipalUsage::KINDS.len()] {
         PrincipalUsage::KINDS.map(|kind| self.principals.iter().filter(|it| it.kind == kind).map(|it| it.count).sum())
     }
 
@@ -33,10 +33,13 @@ impl PrincipalUsage {
     pub const JOIN: &str = "join";
     /// Reads of the Parquet files: requests of the S3 API, and statements with an external table.
     pub const FILE: &str = "file";
+    /// Events that were sent to a subscriber.
+    pub const FEED: &str = "feed";
     /// In the order in which they are listed.
-    pub const KINDS: [&str; 6] = [Self::READ, Self::WRITE, Self::LOAD, Self::QUERY, Self::JOIN, Self::FILE];
+    pub const KINDS: [&str; 7] = [Self::READ, Self::WRITE, Self::LOAD, Self::QUERY, Self::JOIN, Self::FILE, Self::FEED];
     /// The titles of the counts of [`Self::KINDS`].
-    pub const TITLES: [&str; 6] = ["Records read", "Records written", "Rows loaded", "Queries", "Joins", "File reads"];
+    pub const TITLES: [&str; 7] =
+        ["Records read", "Records written", "Rows loaded", "Queries", "Joins", "File reads", "Changes sent"];
 }
 
 impl FeatureUsage {

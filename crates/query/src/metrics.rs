@@ -9,6 +9,8 @@ use crate::Error;
 pub(crate) struct Metrics {
     /// Requests in progress.
     pub(crate) running: IntGauge,
+    /// Subscriptions, which are not among the requests in progress.
+    pub(crate) subscriptions: IntGauge,
     /// Completed requests, by method and outcome.
     pub(crate) calls: IntCounterVec,
     /// Duration of requests, by method.
@@ -49,6 +51,9 @@ impl Metrics {
         };
         let running = IntGauge::new("granary_query_running_requests", "Requests in progress")?;
         registry.register(Box::new(running.clone()))?;
+        let subscriptions =
+            IntGauge::new("granary_query_subscriptions", "Open subscriptions to the changes of a feature group")?;
+        registry.register(Box::new(subscriptions.clone()))?;
         let memory = IntGauge::new("granary_query_memory_bytes", "Memory that queries have reserved")?;
         registry.register(Box::new(memory.clone()))?;
         let budget = IntGauge::new("granary_query_memory_budget_bytes", "Memory that all queries may reserve")?;
@@ -63,6 +68,7 @@ impl Metrics {
         registry.register(Box::new(seconds.clone()))?;
         Ok(Self {
             running,
+            subscriptions,
             memory,
             seconds,
             skew: gauges(

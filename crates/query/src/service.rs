@@ -19,10 +19,11 @@ use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::convert::status_of;
 use granary_proto::v1::query_server::{Query, QueryServer};
 use granary_proto::v1::{
-    FeatureGroupProfile, FeatureService, GetGroupUsageRequest, GetGroupUsageResponse, GetLineageRequest, Lineage,
-    ListTrainingSetsRequest, ListTrainingSetsResponse, MeasureSkewRequest, OfflineStatusRequest, OfflineStatusResponse,
-    PinTrainingSetRequest, PointInTimeJoinRequest, ProfileRequest, SavedTrainingSet, SetBaselineRequest, SkewReport,
-    SqlRequest, TrainingSetName, TrainingSetRequest, WaitForOfflineRequest, WaitForOfflineResponse,
+    Changes, FeatureGroupProfile, FeatureService, GetGroupUsageRequest, GetGroupUsageResponse, GetLineageRequest,
+    Lineage, ListTrainingSetsRequest, ListTrainingSetsResponse, MeasureSkewRequest, OfflineStatusRequest,
+    OfflineStatusResponse, PinTrainingSetRequest, PointInTimeJoinRequest, ProfileRequest, SavedTrainingSet,
+    SetBaselineRequest, SkewReport, SqlRequest, SubscribeRequest, TrainingSetName, TrainingSetRequest,
+    WaitForOfflineRequest, WaitForOfflineResponse,
 };
 use granary_runtime::trace::{self, Operation, Origin};
 use granary_runtime::{MemoryPressure, Runtime, TaskKind};
@@ -45,6 +46,7 @@ use crate::{Error, GroupAccess, Settings, trino};
 use offline_status::offline_status;
 use offline_wait::OfflineWaiter;
 use response_sender::{Disconnected, ResponseSender};
+use subscription::ChangeLogs;
 
 mod flight;
 mod guard;
@@ -57,6 +59,7 @@ mod profile;
 mod response_queue;
 mod response_sender;
 mod skew;
+mod subscription;
 mod table_history;
 mod training_sets;
 mod usage;
@@ -92,6 +95,8 @@ struct Inner {
     query_permits: Permits,
     metadata_permits: Permits,
     response_permits: Permits,
+    subscription_permits: Permits,
+    change_logs: Arc<ChangeLogs>,
     metrics: Metrics,
     settings: Settings,
 }
@@ -100,13 +105,13 @@ struct Inner {
 #[derive(Debug)]
 struct ActiveCall {
     gauge: IntGauge,
-    _permit: Permit,
+    _permit: Option<Permit>,
 }
 
 impl ActiveCall {
-    fn new(gauge: &IntGauge, permit: Permit) -> Self {
+    fn new(gauge: &IntGauge, permit: impl Into<Option<Permit>>) -> Self {
         gauge.inc();
-        Self { gauge: gauge.clone(), _permit: permit }
+        Self { gauge: gauge.clone(), _permit: permit.into() }
     }
 }
 
@@ -136,7 +141,8 @@ impl Method {
 struct QueryContext<M> {
     method: &'static str,
     caller: Caller,
-    permit: Permit,
+    /// `None` for a subscription, whose stream has the permit.
+    permit: Option<Permit>,
     timeout: Duration,
     cancellation: Cancellation,
     sender: mpsc::Sender<M>,
@@ -186,6 +192,13 @@ impl GuardedQueryService {
             )?,
             profiler: Profiler::new(runtime.clone(), catalog.clone(), Arc::clone(&warehouse)),
             warehouse,
+            change_logs: Arc::new(ChangeLogs::new(
+                runtime.clone(),
+                catalog.clone(),
+                catalog_sync.clone(),
+                settings.node_call_timeout,
+            )),
+            subscription_permits: Permits::new("too many subscriptions", settings.subscriptions_max),
             offline_waiter: OfflineWaiter::new(
                 runtime.clone(),
                 catalog.clone(),
@@ -247,8 +260,14 @@ impl QueryService {
             sender.clone(),
         );
         let timeout = self.inner.settings.query_time_max;
-        let context =
-            QueryContext { method: "trino", caller: self.caller.clone(), permit, timeout, cancellation, sender };
+        let context = QueryContext {
+            method: "trino",
+            caller: self.caller.clone(),
+            permit: Some(permit),
+            timeout,
+            cancellation,
+            sender,
+        };
         self.inner.spawn_query(context, query, Err);
         match schema.await {
             Ok(schema) => Ok(TrinoRows { batches, schema }),
@@ -346,7 +365,11 @@ impl Inner {
         let query = query(Arc::clone(self), caller.clone(), cancellation.clone(), response);
         let query = Box::pin(detector.watch(self.runtime.clone(), self.settings.stall_timeout, query));
         let to_item = |error| Err(status_of(&granary_types::Error::from(error)));
-        self.spawn_query(QueryContext { method, caller, permit, timeout, cancellation, sender }, query, to_item);
+        self.spawn_query(
+            QueryContext { method, caller, permit: Some(permit), timeout, cancellation, sender },
+            query,
+            to_item,
+        );
         Ok(stream)
     }
 
@@ -362,7 +385,8 @@ impl Inner {
         let timeout = self.settings.query_time_max.min(call_timeout(metadata).unwrap_or(Duration::MAX));
         let (sender, mut receiver) = mpsc::channel(1);
         let (call, cancellation) = (call(Arc::clone(self), caller.clone()), Cancellation::default());
-        let context = QueryContext { method, caller, permit, timeout, cancellation, sender: sender.clone() };
+        let context =
+            QueryContext { method, caller, permit: Some(permit), timeout, cancellation, sender: sender.clone() };
         let call = Box::pin(async move {
             // It fails if the client has disconnected.
             let _ = sender.send(Ok(call.await?)).await;
@@ -393,8 +417,11 @@ impl Inner {
     ) {
         let QueryContext { method, caller, permit, timeout, cancellation, sender } = context;
         let (result_sender, result) = oneshot::channel();
-        let (preemption, is_query) = (Arc::clone(&permit.preemption), permit.is_of(&self.query_permits));
-        let call = ActiveCall::new(&self.metrics.running, permit);
+        let of_query = permit.as_ref().filter(|permit| permit.is_of(&self.query_permits));
+        let (preemption, is_subscription) =
+            (of_query.map(|it| Arc::clone(&it.preemption)).unwrap_or_default(), permit.is_none());
+        let gauge = if is_subscription { &self.metrics.subscriptions } else { &self.metrics.running };
+        let call = ActiveCall::new(gauge, permit);
         let query = cancellation.scope(query);
         let query = async move {
             let result = query.await;
@@ -412,13 +439,15 @@ impl Inner {
                 result = result => result.unwrap_or(Err(Error::Panicked)),
                 () = sender.closed() => Ok(Outcome::Disconnected),
                 () = inner.runtime.sleep(timeout) => Err(Error::DeadlinePassed),
-                () = preemption.notified(), if is_query => Err(Error::Preempted),
+                () = preemption.notified() => Err(Error::Preempted),
                 error = caller.revoked() => Err(error.into()),
                 () = inner.runtime.shutdown_begun() => Err(Error::ShuttingDown),
             };
             cancellation.cancel();
             query.abort();
-            inner.metrics.seconds.with_label_values(&[method]).observe(began.elapsed().as_secs_f64());
+            if !is_subscription {
+                inner.metrics.seconds.with_label_values(&[method]).observe(began.elapsed().as_secs_f64());
+            }
             inner.metrics.calls.with_label_values(&[method, outcome_label(&result)]).inc();
             trace.end(outcome_label(&result));
             if let Err(error) = result {
@@ -539,6 +568,7 @@ impl Query for GuardedQueryService {
     type PointInTimeJoinStream = ResponseStream;
     type TrainingSetStream = ResponseStream;
     type RebuildTrainingSetStream = ResponseStream;
+    type SubscribeStream = ResponseStream<Changes>;
 
     async fn sql(&self, request: Request<SqlRequest>) -> Result<Response<ResponseStream>, Status> {
         let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
@@ -639,6 +669,11 @@ impl Query for GuardedQueryService {
         let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
         let call = move |inner: Arc<Inner>, caller| inner.group_usage(caller, request);
         inner.call(Method::Metadata("get_group_usage"), &metadata, caller, call).await
+    }
+
+    async fn subscribe(&self, request: Request<SubscribeRequest>) -> Result<Response<ResponseStream<Changes>>, Status> {
+        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
+        inner.subscribe(caller, request, call_timeout(&metadata)).map(Response::new).map_err(|error| status_of(&error))
     }
 
     async fn wait_for_offline(

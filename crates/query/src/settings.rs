@@ -33,6 +33,8 @@ pub struct Settings {
     /// The most concurrent queries. As many other calls, such as `WaitForOffline`, may run. Further calls are refused
     /// as overloaded.
     pub queries_max: usize,
+    /// The most concurrent subscriptions. While a subscription reads the history, it also counts as a query.
+    pub subscriptions_max: usize,
     /// The parallelism of one query: DataFusion's target partitions.
     pub partitions: usize,
     /// The longest time that a query may take, even if the caller's deadline is later.
@@ -70,6 +72,7 @@ impl Default for Settings {
             spill_dir: None,
             encrypts_spills: false,
             queries_max: 16,
+            subscriptions_max: 64,
             partitions: std::thread::available_parallelism().map_or(2, usize::from),
             query_time_max: Duration::from_secs(30 * 60),
             stall_timeout: Duration::from_secs(60),

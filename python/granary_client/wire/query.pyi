@@ -17,6 +17,30 @@ EXPECTATION_STATE_UNKNOWN: ExpectationState
 EXPECTATION_STATE_PASSED: ExpectationState
 EXPECTATION_STATE_FAILED: ExpectationState
 
+class SubscribeRequest(_message.Message):
+    __slots__ = ("feature_group", "from_beginning", "position", "feature_names")
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    FROM_BEGINNING_FIELD_NUMBER: _ClassVar[int]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_NAMES_FIELD_NUMBER: _ClassVar[int]
+    feature_group: str
+    from_beginning: bool
+    position: str
+    feature_names: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, feature_group: _Optional[str] = ..., from_beginning: bool = ..., position: _Optional[str] = ..., feature_names: _Optional[_Iterable[str]] = ...) -> None: ...
+
+class Changes(_message.Message):
+    __slots__ = ("ipc", "position", "is_caught_up", "table_changed_at_us")
+    IPC_FIELD_NUMBER: _ClassVar[int]
+    POSITION_FIELD_NUMBER: _ClassVar[int]
+    IS_CAUGHT_UP_FIELD_NUMBER: _ClassVar[int]
+    TABLE_CHANGED_AT_US_FIELD_NUMBER: _ClassVar[int]
+    ipc: bytes
+    position: str
+    is_caught_up: bool
+    table_changed_at_us: int
+    def __init__(self, ipc: _Optional[bytes] = ..., position: _Optional[str] = ..., is_caught_up: bool = ..., table_changed_at_us: _Optional[int] = ...) -> None: ...
+
 class SqlRequest(_message.Message):
     __slots__ = ("sql",)
     SQL_FIELD_NUMBER: _ClassVar[int]

@@ -78,7 +78,7 @@ GRPC = {
     "Define": ("CreateFeatureService", {"sql": "CREATE FEATURE SERVICE raised AS SELECT users.salary * 2 AS twice"}),
     **dict.fromkeys(["GetFeatureViewStatus", "RepairFeatureView"], ("DescribeFeatureGroup", {"name": "cities"})),
     "VerifyFeatureView": ("ReadHistory", {"name": "cities"}),
-    "GetGroupUsage": ("ReadHistory", GROUP),
+    **dict.fromkeys(["GetGroupUsage", "Subscribe"], ("ReadHistory", GROUP)),
     **dict.fromkeys(["PlanDefinitions", "ApplyDefinitions"], ("PlanDefinitions", {"files": [FILE]})),
     **dict.fromkeys(["ExportDefinitions", "GetLineage"], ("ListFeatureGroups", {})),
     "ListViewRuns": ("DescribeFeatureGroup", {"name": "wages"}),

@@ -62,18 +62,26 @@ def story(tmp_path_factory):
         ledger.write_all(site)
         ledger.bulk_load(site, range(100, 120))
         (story.load,) = site.offline.call("ListJobs")["jobs"]
+        story.events = tail(site, story.sites.directory / "position")
         story.moment, story.ledger_at_moment = time_text(time.time()), ledger.copy()
 
         site.online.granary("access", "put", "salaries", "-", text=POLICY)
         site.online.call("DeleteFeatureGroup", name="former")
         story.receipt = site.offline.job("Purge", feature_group="cases", records=[PERSON])["purge"]
         story.request, story.response = ledger.send(site, PEOPLE, 200)
+        tail(site, sites.directory / "late-position")
         story.backed_up_at = time.time()
         with ledger.writing(site):
             site.wait_for_backup()
             kill(*site.processes)
         story.empty = sites("second", shards=3).await_restore()
         yield story
+
+
+def tail(site, position, code=0):
+    """The events of the people after the position in a file, or the error."""
+    output = site.offline.granary("tail", PEOPLE, "--from-beginning", "--until-caught-up", "--output=json", "--position-file", position, code=code)
+    return output if code else [json.loads(line) for line in output.splitlines()]
 
 
 def assert_has_the_cases_and_the_policy(story, site):
@@ -158,6 +166,7 @@ def test_a_clone_has_an_earlier_moment_and_leaves_its_source_alone(story):
         assert result["proof"]["purged"]["cells"] == 1
         story.ledger_at_moment.send(clone.serve(), PEOPLE, 300)
         story.ledger_at_moment.check(clone)
+        assert "a restore has taken back events" in tail(clone, story.sites.directory / "late-position", code=CONFLICT)
         assert trips_of(clone.get("former", 1)) == 1_234_567 and clone.events("former") == [(1, 1_234_567)]
         assert_has_the_cases_and_the_policy(story, clone)
         assert files_with(clone.lake, PERSON) == files_with(clone.lake, SECRET) == []
@@ -247,6 +256,14 @@ def test_what_a_survivor_has_beyond_the_backup_is_salvaged(story):
     story.ledger.check(new.serve())
     assert_has_the_cases_and_the_policy(story, new)
     assert_serves_the_view(new)
+
+
+def test_a_subscriber_continues_through_all_restores(story):
+    events = story.events + tail(story.site, story.sites.directory / "position")
+    order = "WHERE granary_sequence IS NOT NULL ORDER BY id, granary_write_stamp"
+    history = story.site.offline.granary("sql", f'SELECT * FROM "{PEOPLE}$raw" {order}', "--wait", "--output=json")
+    assert sorted(events, key=lambda event: event["id"]) == [json.loads(line) for line in history.splitlines()]
+    assert len({event["granary_stream"] for event in events}) >= 6
 
 
 def test_a_purge_reaches_the_backups_of_all_earlier_clusters(story):

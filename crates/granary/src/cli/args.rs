@@ -34,6 +34,7 @@ use super::search::SearchArgs;
 use super::show_config::ConfigArgs;
 use super::sql::SqlArgs;
 use super::status::StatusArgs;
+use super::tail::TailArgs;
 use super::training_set::args::{SavedCommand, TrainingSetArgs};
 
 const EXIT_CODES: &str = "\
@@ -156,6 +157,8 @@ The exit code is 10 if the store differs from the files.")]
     Purge(PurgeArgs),
     /// Run a SELECT over the offline store, or open a SQL shell
     Sql(SqlArgs),
+    /// Print the changes of a feature group as they happen
+    Tail(TailArgs),
     /// Build a training set: join features to the rows of a query or a file, as they were at each row's cut-off
     TrainingSet(Box<TrainingSetArgs>),
     /// Inspect, maintain and repair the tables of the offline store
@@ -211,6 +214,7 @@ impl Command {
             | Self::Get(_)
             | Self::BatchGet(_)
             | Self::Scan(_)
+            | Self::Tail(_)
             | Self::ListRecords(_)
             | Self::FeatureGroup(FeatureGroupCommand::List { .. })
             | Self::FeatureService(FeatureServiceCommand::List { .. })

@@ -18,7 +18,7 @@ const GROUPS: [(&str, &[&str]); 8] = [
     ),
     ("Write", &["put", "update", "ingest", "load", "delete", "purge"]),
     ("Read the latest values", &["get", "batch-get", "get-features", "list-records", "scan"]),
-    ("Read the history", &["sql", "training-set"]),
+    ("Read the history", &["sql", "training-set", "tail"]),
     (
         "Operate a cluster",
         &["status", "cluster", "backup", "restore", "offline", "job", "access", "quota", "config", "bench"],

@@ -135,26 +135,32 @@ async fn print(context: &Context, args: &ResultArgs, origin: Origin<'_>, stream:
 /// Prints the rows as they arrive.
 async fn print_csv(context: &Context, stream: RowStream) -> anyhow::Result<()> {
     let mut is_first = true;
-    let print = |batch: &RecordBatch| {
-        let batch = for_text(batch)?;
-        let mut writer = csv_format(batch.schema_ref())?.with_header(std::mem::take(&mut is_first)).build(Vec::new());
-        writer.write(&batch).context("write rows as CSV")?;
-        context.output.part(&String::from_utf8(writer.into_inner())?)
-    };
+    let print = |batch: &RecordBatch| context.output.part(&csv_lines(batch, std::mem::take(&mut is_first))?);
     read_while(&context.client, stream, print).await
+}
+
+pub(super) fn csv_lines(batch: &RecordBatch, with_header: bool) -> anyhow::Result<String> {
+    let batch = for_text(batch)?;
+    let mut writer = csv_format(batch.schema_ref())?.with_header(with_header).build(Vec::new());
+    writer.write(&batch).context("write rows as CSV")?;
+    Ok(String::from_utf8(writer.into_inner())?)
+}
+
+/// One JSON object for each row.
+pub(super) fn json_lines(batch: &RecordBatch) -> anyhow::Result<String> {
+    let batch = for_json(&for_text(batch).context("format rows")?).context("name columns")?;
+    let mut writer = arrow::json::LineDelimitedWriter::new(Vec::new());
+    writer.write(&batch).and_then(|()| writer.finish()).context("write rows as JSON")?;
+    String::from_utf8(writer.into_inner()).context("write rows as JSON")
 }
 
 /// Prints the rows as a table, or as one JSON object per line.
 fn print_all(output: Output, batches: &[RecordBatch]) -> anyhow::Result<()> {
-    let batches = batches.iter().map(for_text).collect::<Result<Vec<_>, _>>().context("format rows")?;
     if output.is_json() {
-        let batches = batches.iter().map(for_json).collect::<Result<Vec<_>, _>>().context("name columns")?;
-        let mut writer = arrow::json::LineDelimitedWriter::new(Vec::new());
-        writer.write_batches(&batches.iter().collect::<Vec<_>>()).context("write rows as JSON")?;
-        writer.finish().context("write rows as JSON")?;
-        let lines = String::from_utf8(writer.into_inner()).context("write rows as JSON")?;
+        let lines = batches.iter().map(json_lines).collect::<anyhow::Result<String>>()?;
         return if lines.is_empty() { Ok(()) } else { output.line(&lines) };
     }
+    let batches = batches.iter().map(for_text).collect::<Result<Vec<_>, _>>().context("format rows")?;
     let rows = batches.iter().map(RecordBatch::num_rows).sum();
     let table = arrow::util::pretty::pretty_format_batches(&batches).context("format rows")?;
     output.line(&format!("{table}\n{}", counted(rows, "row")))

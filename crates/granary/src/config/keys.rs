@@ -226,6 +226,8 @@ keys! {
         max_in_flight: u32 = granary_query::Settings::default().queries_max as u32 =>
             "Limit of concurrent queries. Further queries are refused as overloaded. An eighth is reserved for \
              administrators, and any other principal gets at most half of the rest.",
+        max_subscriptions: u32 = granary_query::Settings::default().subscriptions_max as u32 =>
+            "Limit of concurrent subscriptions to the changes of feature groups. They are shared as queries are.",
         stall_timeout: Duration = granary_query::Settings::default().stall_timeout =>
             "A query is ended if its client reads no message of the result for this long.",
         max_jobs: u32 = granary_jobs::Settings::default().jobs_max as u32 =>

@@ -72,6 +72,7 @@ pub(super) fn broken(config: &Config) -> Vec<String> {
         ("router.max_in_flight", u64::from(config.router.max_in_flight)),
         ("compactor.iceberg_snapshots_max", u64::from(config.compactor.iceberg_snapshots_max)),
         ("query.max_in_flight", u64::from(config.query.max_in_flight)),
+        ("query.max_subscriptions", u64::from(config.query.max_subscriptions)),
         ("query.max_jobs", u64::from(config.query.max_jobs)),
         ("athena.max_queued", u64::from(config.athena.max_queued)),
     ];

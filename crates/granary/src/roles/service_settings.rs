@@ -168,6 +168,7 @@ impl<'a> ServiceSettings<'a> {
             encrypts_spills: self.wrapping_keys().is_configured(),
             spill_bytes_max: self.config.query.spill_limit.0,
             queries_max: self.config.query.max_in_flight as usize,
+            subscriptions_max: self.config.query.max_subscriptions as usize,
             stall_timeout: self.config.query.stall_timeout,
             workers: self.config.query.workers.clone(),
             ..granary_query::Settings::default()

@@ -89,6 +89,14 @@ impl OfflineTable {
         self.append(&[], moves).await
     }
 
+    /// The offset of a stream in the loaded version; 0 if it has none. `stream` is as in the column `granary_stream`.
+    ///
+    /// # Errors
+    /// [`Error::Table`].
+    pub async fn loaded_offset(&self, stream: &str) -> Result<u64, Error> {
+        Ok(self.transaction_version(stream).await?.unwrap_or(0).cast_unsigned())
+    }
+
     /// The offsets in the loaded version.
     pub(super) async fn loaded_offsets(&mut self, streams: &[StreamId]) -> Result<HashMap<StreamId, u64>, Error> {
         let (transactions, mut offsets) = (self.transactions().await?, HashMap::new());
@@ -173,11 +181,10 @@ pub(crate) fn is_conflict(error: &DeltaTableError) -> bool {
 pub async fn lost_events(table: Option<&OfflineTable>, trimmed: &[(StreamId, u64)]) -> Result<Vec<OffsetMove>, Error> {
     let mut lost = Vec::new();
     for &(stream, new) in trimmed {
-        let offset = match table {
-            Some(table) => table.transaction_version(&stream.to_string()).await?,
-            None => None,
+        let expected = match table {
+            Some(table) => table.loaded_offset(&stream.to_string()).await?,
+            None => 0,
         };
-        let expected = offset.unwrap_or(0).cast_unsigned();
         lost.extend((expected < new).then_some(OffsetMove { stream, expected, new }));
     }
     Ok(lost)

@@ -9,12 +9,12 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use futures::Stream;
+use granary_proto::v1::ArrowBatch;
 use granary_runtime::Runtime;
 use parking_lot::Mutex;
 use tokio::sync::mpsc;
 use tonic::Status;
 
-use super::response_sender::ResponseItem;
 use crate::{Error, Permit};
 
 /// How often the client's progress is checked within the stall timeout.
@@ -22,15 +22,15 @@ const CHECKS_PER_TIMEOUT: u32 = 8;
 
 /// The messages of a query's response. Dropping the stream cancels the query.
 #[derive(Debug)]
-pub struct ResponseStream {
-    queue: Arc<Mutex<Queue>>,
+pub struct ResponseStream<M = ArrowBatch> {
+    queue: Arc<Mutex<Queue<M>>>,
     /// The connection keeps the message that it is sending, even after the query has ended. So open streams are limited.
     _permit: Permit,
 }
 
 #[derive(Debug)]
-struct Queue {
-    messages: mpsc::Receiver<ResponseItem>,
+struct Queue<M> {
+    messages: mpsc::Receiver<Result<M, Status>>,
     /// How many checks have found unread messages since the client took a message.
     idle_checks: u32,
     /// The last item, if messages were discarded.
@@ -39,23 +39,26 @@ struct Queue {
 
 /// Watches the client of a response. Dropping the detector discards the unread messages.
 #[derive(Debug)]
-pub(super) struct StallDetector {
-    queue: Weak<Mutex<Queue>>,
-    sender: mpsc::Sender<ResponseItem>,
+pub(super) struct StallDetector<M> {
+    queue: Weak<Mutex<Queue<M>>>,
+    sender: mpsc::Sender<Result<M, Status>>,
 }
 
 /// Creates a queue for `capacity` messages.
-pub(super) fn open(capacity: usize, permit: Permit) -> (mpsc::Sender<ResponseItem>, StallDetector, ResponseStream) {
+pub(super) fn open<M>(
+    capacity: usize,
+    permit: Permit,
+) -> (mpsc::Sender<Result<M, Status>>, StallDetector<M>, ResponseStream<M>) {
     let (sender, messages) = mpsc::channel(capacity);
     let queue = Arc::new(Mutex::new(Queue { messages, idle_checks: 0, failure: None }));
     let detector = StallDetector { queue: Arc::downgrade(&queue), sender: sender.clone() };
     (sender, detector, ResponseStream { queue, _permit: permit })
 }
 
-impl Stream for ResponseStream {
-    type Item = ResponseItem;
+impl<M> Stream for ResponseStream<M> {
+    type Item = Result<M, Status>;
 
-    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<ResponseItem>> {
+    fn poll_next(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<M, Status>>> {
         let mut queue = self.queue.lock();
         queue.idle_checks = 0;
         let item = ready!(queue.messages.poll_recv(context));
@@ -63,7 +66,7 @@ impl Stream for ResponseStream {
     }
 }
 
-impl StallDetector {
+impl<M> StallDetector<M> {
     /// Runs a query, and waits until the client has taken all messages.
     ///
     /// # Errors
@@ -103,7 +106,7 @@ impl StallDetector {
     }
 }
 
-impl Drop for StallDetector {
+impl<M> Drop for StallDetector<M> {
     fn drop(&mut self) {
         let Some(queue) = self.queue.upgrade() else { return };
         let mut queue = queue.lock();

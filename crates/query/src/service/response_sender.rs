@@ -14,7 +14,7 @@ use crate::Error;
 use crate::sql::value_limits::sizes::total_bytes;
 
 /// An item of the response stream.
-pub(crate) type ResponseItem = Result<ArrowBatch, Status>;
+type ResponseItem = Result<ArrowBatch, Status>;
 
 /// The sending side of a response. Each message is a complete Arrow IPC stream.
 #[derive(Debug)]
@@ -38,22 +38,8 @@ impl ResponseSender {
 
     /// Sends a batch in one or more messages. Waits if the client reads slowly.
     pub(crate) async fn send(&mut self, batch: &RecordBatch) -> Result<Result<(), Disconnected>, Error> {
-        // A stack of pieces that are still to be sent, the next one on top.
-        let mut pieces = vec![batch.clone()];
-        while let Some(piece) = pieces.pop() {
-            // Encoding copies the values, so a large piece is divided or refused before that.
-            let bytes: usize = piece.columns().iter().map(|column| total_bytes(column.as_ref())).sum();
-            if bytes > 2 * self.bytes_max && piece.num_rows() > 1 {
-                pieces.extend(halves(&piece));
-                continue;
-            }
-            check_row_bytes(bytes)?;
-            let ipc = encode(&piece)?;
-            if ipc.len() > self.bytes_max && piece.num_rows() > 1 {
-                pieces.extend(halves(&piece));
-                continue;
-            }
-            check_row_bytes(ipc.len())?;
+        let mut pieces = Pieces::of(batch, self.bytes_max);
+        while let Some((piece, ipc)) = pieces.encode_next()? {
             self.rows += piece.num_rows() as u64;
             self.bytes += ipc.len() as u64;
             trace::count("rows", piece.num_rows() as u64);
@@ -67,6 +53,41 @@ impl ResponseSender {
     /// Ends the response. If there were no rows, sends an empty batch, so that the client gets the schema.
     pub(crate) async fn finish(&mut self, schema: SchemaRef) -> Result<Result<(), Disconnected>, Error> {
         if self.bytes > 0 { Ok(Ok(())) } else { self.send(&RecordBatch::new_empty(schema)).await }
+    }
+}
+
+/// Divides a batch into pieces that fit into a message.
+#[derive(Debug)]
+pub(super) struct Pieces {
+    /// The pieces that are still to be encoded, the next piece last.
+    stack: Vec<RecordBatch>,
+    bytes_max: usize,
+}
+
+impl Pieces {
+    pub(super) fn of(batch: &RecordBatch, bytes_max: usize) -> Self {
+        Self { stack: vec![batch.clone()], bytes_max }
+    }
+
+    /// The next rows, and their Arrow IPC stream. Only a single row can have more than `bytes_max`.
+    pub(super) fn encode_next(&mut self) -> Result<Option<(RecordBatch, Bytes)>, Error> {
+        while let Some(piece) = self.stack.pop() {
+            // Encoding copies the values, so a large piece is divided or refused before that.
+            let bytes: usize = piece.columns().iter().map(|column| total_bytes(column.as_ref())).sum();
+            if bytes > 2 * self.bytes_max && piece.num_rows() > 1 {
+                self.stack.extend(halves(&piece));
+                continue;
+            }
+            check_row_bytes(bytes)?;
+            let ipc = encode(&piece)?;
+            if ipc.len() > self.bytes_max && piece.num_rows() > 1 {
+                self.stack.extend(halves(&piece));
+                continue;
+            }
+            check_row_bytes(ipc.len())?;
+            return Ok(Some((piece, ipc)));
+        }
+        Ok(None)
     }
 }
 

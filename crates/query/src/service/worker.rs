@@ -57,7 +57,7 @@ impl PartialJoinRunner for QueryHandle {
         let context = QueryContext {
             method: METHOD,
             caller: Caller::trusted(),
-            permit,
+            permit: Some(permit),
             timeout,
             cancellation: cancellation.clone(),
             sender: sender.clone(),
