@@ -166,7 +166,7 @@ def test_the_rows_and_the_errors_of_runs_need_the_right_to_the_history(cluster):
         assert listed["state"] == "failing" and "failing" in page
         assert ["Lisbon" in text for text in (listed["reason"], page)] == [may_read] * 2
         run = client.call("ListViewRuns", name="wages")["runs"][0]
-        assert (run.get("rows"), run.get("removedKeys")) == (("1", "0") if may_read else (None, None))
+        assert (run.get("rows"), run.get("removed_keys")) == (("1", "0") if may_read else (None, None))
     for method in ("RepairFeatureView", "GetFeatureViewStatus"):
         assert "Lisbon" not in alice.outcome(method, name="broken")[1]
     assert "Lisbon" not in alice.outcome("ListJobs")[1]
