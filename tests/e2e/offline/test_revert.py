@@ -85,11 +85,12 @@ def test_each_kind_of_event_is_taken_back(cluster, name):
     put(good, name, 9, 2, 20)  # by somebody else
     before = online(cluster, name, records)
 
-    shown = revert(cluster, name, since, "--by=job")
+    until = now()
+    shown = revert(cluster, name, since, "--by=job", until=until)
     counts = [shown[key] for key in ("events", "puts", "deletes", "corrected_events")]
     assert counts == [8, 7, 1, 1] and online(cluster, name, records) == before
     assert shown["examples"][0]["values"] == [{"feature": "trips", "present": "666", "restored": "10"}]
-    assert revert(cluster, name, since, "--by=job", "--apply") == shown | {"applied": True}
+    assert revert(cluster, name, since, "--by=job", "--apply", until=until) == shown | {"applied": True}
 
     assert online(cluster, name, records) == [10, None, 20, 30, 10, 10, None, 10, 20]
     assert trained(cluster, name, records, [1, 2, 3]) == [
