@@ -69,18 +69,20 @@ def story(tmp_path_factory):
         site.online.call("DeleteFeatureGroup", name="former")
         story.receipt = site.offline.job("Purge", feature_group="cases", records=[PERSON])["purge"]
         story.request, story.response = ledger.send(site, PEOPLE, 200)
-        tail(site, sites.directory / "late-position")
         story.backed_up_at = time.time()
         with ledger.writing(site):
             site.wait_for_backup()
+            kill(site.compactor)
+            site.online.call("PutRecord", **person("rides", id=2))
+            tail(site, sites.directory / "lost-position", group="rides")
             kill(*site.processes)
         story.empty = sites("second", shards=3).await_restore()
         yield story
 
 
-def tail(site, position, code=0):
-    """The events of the people after the position in a file, or the error."""
-    output = site.offline.granary("tail", PEOPLE, "--from-beginning", "--until-caught-up", "--output=json", "--position-file", position, code=code)
+def tail(site, position, code=0, group=PEOPLE):
+    """The events of a group after the position in a file, or the error."""
+    output = site.offline.granary("tail", group, "--from-beginning", "--until-caught-up", "--output=json", "--position-file", position, code=code)
     return output if code else [json.loads(line) for line in output.splitlines()]
 
 
@@ -166,7 +168,8 @@ def test_a_clone_has_an_earlier_moment_and_leaves_its_source_alone(story):
         assert result["proof"]["purged"]["cells"] == 1
         story.ledger_at_moment.send(clone.serve(), PEOPLE, 300)
         story.ledger_at_moment.check(clone)
-        assert "a restore has taken back events" in tail(clone, story.sites.directory / "late-position", code=CONFLICT)
+        assert "from another cluster" in tail(clone, story.sites.directory / "position", code=CONFLICT)
+        assert tail(clone, story.sites.directory / "position-in-clone")
         assert trips_of(clone.get("former", 1)) == 1_234_567 and clone.events("former") == [(1, 1_234_567)]
         assert_has_the_cases_and_the_policy(story, clone)
         assert files_with(clone.lake, PERSON) == files_with(clone.lake, SECRET) == []
@@ -209,6 +212,7 @@ def test_a_lost_cluster_comes_back(story):
     site.call("PutRecord", **story.request)
     assert_serves_the_view(site)
     story.ledger.check(site, complete_at)
+    assert "a restore has taken back events" in tail(site, story.sites.directory / "lost-position", code=CONFLICT, group="rides")
     assert_has_the_cases_and_the_policy(story, site)
     assert site.online.status("DescribeFeatureGroup", name="former") == "NOT_FOUND"
     assert all(path.startswith("_granary/backup/") for path in files_with(site.lake, PERSON))
@@ -264,6 +268,7 @@ def test_a_subscriber_continues_through_all_restores(story):
     history = story.site.offline.granary("sql", f'SELECT * FROM "{PEOPLE}$raw" {order}', "--wait", "--output=json")
     assert sorted(events, key=lambda event: event["id"]) == [json.loads(line) for line in history.splitlines()]
     assert len({event["granary_stream"] for event in events}) >= 6
+    assert "from another cluster" in tail(story.site, story.sites.directory / "position-in-clone", code=CONFLICT)
 
 
 def test_a_purge_reaches_the_backups_of_all_earlier_clusters(story):

@@ -110,11 +110,12 @@ impl Subscription {
         Box::pin(async move {
             let group = inner.current_group(&caller, Action::ReadHistory, &request.feature_group).await?;
             check_has_events(&group)?;
-            let streams: Vec<_> = inner.catalog.borrow().shards().iter().map(|shard| shard.stream).collect();
+            let catalog = Arc::clone(&inner.catalog.borrow());
+            let streams: Vec<_> = catalog.shards().iter().map(|shard| shard.stream).collect();
             let mut subscription = Self {
                 last_message: (Changes::default(), inner.runtime.instant()),
                 behind: streams.iter().map(|stream| (*stream, None)).collect(),
-                position: Position::of(&group),
+                position: Position::of(&group, &catalog),
                 group: group.id,
                 feature_names: request.feature_names,
                 inner,
@@ -123,6 +124,7 @@ impl Subscription {
                 messages,
                 streams,
             };
+            drop(catalog);
             subscription.start(request.start).await?;
             subscription.follow().await
         })
@@ -132,7 +134,9 @@ impl Subscription {
     async fn start(&mut self, start: Option<Start>) -> Result<(), Error> {
         let selection = self.select()?;
         match start {
-            Some(Start::Position(text)) => self.position = Position::parse(&text, &selection.group)?,
+            Some(Start::Position(text)) => {
+                self.position = Position::parse(&text, &selection.group, &self.inner.catalog.borrow())?;
+            }
             Some(Start::FromBeginning(true)) => {
                 let removed_until_us = self.history_removed_until_us(&selection).await?;
                 self.position.start_at_beginning(&self.streams, removed_until_us);

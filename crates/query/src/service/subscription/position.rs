@@ -8,6 +8,7 @@ use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::Int64Type;
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use granary_catalog::CatalogView;
 use granary_offline_store::{EFFECTIVE_STAMP, SEQUENCE, STREAM, WRITE_STAMP};
 use granary_types::{ApiError, ErrorKind, FeatureGroup, StreamId};
 use prost::Message;
@@ -29,6 +30,9 @@ pub(super) struct Position {
     /// Whether a closed stream may have further events.
     #[prost(bool, tag = "5")]
     lacks_closed_streams: bool,
+    /// The cluster that has sent the position. A clone has the group's id too, but another history.
+    #[prost(string, tag = "6")]
+    cluster: String,
 }
 
 /// How far a subscriber is in one stream.
@@ -47,22 +51,28 @@ pub(super) struct Progress {
 
 impl Position {
     /// A position without streams.
-    pub(super) fn of(group: &FeatureGroup) -> Self {
-        Self { group: group.id.0, group_created_at_ms: group.created_at_ms, ..Self::default() }
+    pub(super) fn of(group: &FeatureGroup, catalog: &CatalogView) -> Self {
+        let cluster = catalog.cluster.to_string();
+        Self { group: group.id.0, group_created_at_ms: group.created_at_ms, cluster, ..Self::default() }
     }
 
     /// Reads the result of [`Self::text`].
     ///
     /// # Errors
-    /// `Invalid` for any other text; `Conflict` for a position in another group.
-    pub(super) fn parse(text: &str, group: &FeatureGroup) -> Result<Self, ApiError> {
+    /// `Invalid` for any other text; `Conflict` for a position in another group, or from a cluster that this cluster does not continue.
+    pub(super) fn parse(text: &str, group: &FeatureGroup, catalog: &CatalogView) -> Result<Self, ApiError> {
         let position = Self::of_text(text).ok_or_else(|| ApiError::invalid("the position is damaged or incomplete"))?;
         if (position.group, position.group_created_at_ms) != (group.id.0, group.created_at_ms) {
             let message =
                 format!("the position is from another feature group, or from an earlier group named {:?}", group.name);
             return Err(ApiError::new(ErrorKind::Conflict, message));
         }
-        Ok(position)
+        if !position.cluster.parse().is_ok_and(|cluster| cluster == catalog.cluster || catalog.continues(cluster)) {
+            let message = "the position is from another cluster, such as a clone or the source of a clone, so read the group again, \
+                           and subscribe anew";
+            return Err(ApiError::new(ErrorKind::Conflict, message));
+        }
+        Ok(Self { cluster: catalog.cluster.to_string(), ..position })
     }
 
     fn of_text(text: &str) -> Option<Self> {
@@ -160,10 +170,16 @@ mod tests {
     #[test]
     fn a_position_has_its_golden_text_and_no_part_of_the_text_is_a_position() {
         let streams = [("a-1-1".to_owned(), Progress { sequence: 3, stamp: 4, complete_until_us: 5 })].into();
-        let position =
-            Position { group: 1, group_created_at_ms: 2, streams, others_until: 6, lacks_closed_streams: true };
+        let position = Position {
+            group: 1,
+            group_created_at_ms: 2,
+            streams,
+            others_until: 6,
+            lacks_closed_streams: true,
+            cluster: "a".to_owned(),
+        };
         let text = position.text();
-        assert_eq!(text, "CAEQAhoPCgVhLTEtMRIGCAMQBBgFIAYoAeDWwjg");
+        assert_eq!(text, "CAEQAhoPCgVhLTEtMRIGCAMQBBgFIAYoATIBYf6Z6vA");
         assert_eq!(Position::of_text(&text), Some(position));
         assert!((0..text.len()).all(|len| Position::of_text(&text[..len]).is_none()));
     }
