@@ -91,6 +91,22 @@ def test_loads_and_purges_have_no_events_but_are_announced(store: granary.DevSto
     wait_until(lambda: (end_of(group).table_changed_at or before) > before, "the purge is announced")
 
 
+def test_no_purged_row_comes_after_the_news_of_the_purge(store: granary.DevStore, new_name: NewName) -> None:
+    """The history is larger than all buffers between the query and the subscriber."""
+    group = store.create_feature_group(new_name("texts"), TYPES, record_identifier="id", event_time="at")
+    for _ in range(12):
+        group.put([{"id": id, "at": now(), "tags": ["x" * 8_000]} for id in range(500)])
+    store.wait_for_offline()
+    with group.subscribe("beginning", until_caught_up=True) as subscription:
+        messages = take(subscription, 1)
+        group.purge(list(range(50)))
+        wait_until(lambda: end_of(group).table_changed_at, "the purge is announced")
+        messages += subscription
+    later = [row["id"] for row in rows_of(it for it in messages if it.table_changed_at)]
+    assert later and min(later) == 50
+    assert sum(row["id"] >= 50 for row in rows_of(messages)) == 12 * 450
+
+
 def test_a_subscription_follows_the_schema(store: granary.DevStore, group: granary.FeatureGroup) -> None:
     with group.subscribe() as everything, group.subscribe(features=["tags"]) as some:
         group.add_features({"extra": "String"})

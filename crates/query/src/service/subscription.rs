@@ -20,6 +20,7 @@ use arrow::compute::{cast, concat_batches};
 use arrow::datatypes::{FieldRef, Schema, SchemaRef};
 use futures::future::try_join_all;
 use granary_auth::{Action, Caller, Resource};
+use granary_catalog::CatalogView;
 use granary_offline_store::arrow_schema;
 use granary_proto::convert::status_of;
 use granary_proto::internal::RestorePhase;
@@ -27,7 +28,7 @@ use granary_proto::v1::subscribe_request::Start;
 use granary_proto::v1::{Changes, PrincipalUsage, SubscribeRequest};
 use granary_quotas::GroupUse;
 use granary_runtime::TaskKind;
-use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId, StreamId};
+use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId, SchemaVersion, StreamId};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::Status;
@@ -71,7 +72,21 @@ struct Selection {
     schema: SchemaRef,
     /// The ordinals of the features that the request has named, if it has named any.
     named: Option<Vec<u32>>,
+    version: GroupVersion,
+}
+
+/// Events that were read for another version of their group must be read again, because they may have dropped or purged values.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct GroupVersion {
+    schema: SchemaVersion,
     table_changed_at_us: i64,
+}
+
+impl GroupVersion {
+    fn of(group: &FeatureGroup, catalog: &CatalogView) -> Self {
+        let table_changed_at_us = catalog.warehouse.as_ref().map_or(0, |it| it.witness(group.id).changed_at_us);
+        Self { schema: group.schema.version, table_changed_at_us }
+    }
 }
 
 type Reads = mpsc::Sender<Result<Arc<Chunk>, Error>>;
@@ -196,8 +211,7 @@ impl Subscription {
     /// Sends the new events of some chunks. Without events, a message is sent if it has news, or if a heartbeat is due.
     async fn send_chunks(&mut self, chunks: &[Arc<Chunk>]) -> Result<(), Error> {
         let selection = self.select()?;
-        // After a change of the schema, the events are read again.
-        let usable = || chunks.iter().filter(|chunk| chunk.schema_version == selection.group.schema.version);
+        let usable = || chunks.iter().filter(|chunk| chunk.version == selection.version);
         let batches = usable().map(|chunk| selection.project(&chunk.rows_after(self.position.sequence(chunk.stream))));
         let rows = concat_batches(&selection.schema, &batches.collect::<Result<Vec<_>, _>>()?)?;
         if rows.num_rows() > 0 {
@@ -209,8 +223,8 @@ impl Subscription {
         }
         self.behind.retain(|stream, last| last.is_none_or(|last| self.position.sequence(*stream) < last));
         let (last, sent_at) = &self.last_message;
-        let has_news =
-            last.is_caught_up != self.behind.is_empty() || last.table_changed_at_us != selection.table_changed_at_us;
+        let has_news = last.is_caught_up != self.behind.is_empty()
+            || last.table_changed_at_us != selection.version.table_changed_at_us;
         if has_news || self.inner.runtime.instant() >= *sent_at + HEARTBEAT_INTERVAL {
             self.send(&selection, &rows.slice(0, 0)).await?;
         }
@@ -223,7 +237,7 @@ impl Subscription {
         while let Some((piece, ipc)) = pieces.encode_next()? {
             self.position.advance(&piece);
             let (count, bytes) = (piece.num_rows() as u64, ipc.len() as u64);
-            let (is_caught_up, table_changed_at_us) = (self.behind.is_empty(), selection.table_changed_at_us);
+            let (is_caught_up, table_changed_at_us) = (self.behind.is_empty(), selection.version.table_changed_at_us);
             let news = Changes { is_caught_up, table_changed_at_us, ..Changes::default() };
             if self.messages.send(Ok(Changes { ipc, position: self.position.text(), ..news })).await.is_err() {
                 // The subscriber is gone, so this task is about to be cancelled.
@@ -273,7 +287,7 @@ impl Subscription {
                 arrow_schema(group).fields().iter().filter(is_selected).cloned().collect::<Vec<_>>(),
             )),
             named: (!named.is_empty()).then(|| named.iter().map(|ordinal| ordinal.0.into()).collect()),
-            table_changed_at_us: catalog.warehouse.as_ref().map_or(0, |it| it.witness(group.id).changed_at_us),
+            version: GroupVersion::of(group, &catalog),
             group: Arc::clone(group),
         })
     }

@@ -23,6 +23,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Mutex as AsyncMutex, watch};
 use tokio::time::Instant;
 
+use super::GroupVersion;
 use super::position::Progress;
 use crate::Error;
 use crate::trim_watermarks::AFTER_ALL_EVENTS;
@@ -69,7 +70,7 @@ pub(super) struct Chunk {
     after: u64,
     until: u64,
     rows: RecordBatch,
-    pub(super) schema_version: SchemaVersion,
+    pub(super) version: GroupVersion,
     /// The group's last event that only the table has.
     pub(super) trimmed_sequence: u64,
     /// The end of the stream at the time of the read.
@@ -124,10 +125,9 @@ impl ChangeLogs {
 
     /// Returns a chunk with the next events after a sequence number, or without such events after [`WAIT`] at the latest.
     pub(super) async fn read_next(&self, tail: &Tail, after: u64) -> Result<Arc<Chunk>, Error> {
-        let (asked_at, version) = (self.runtime.instant(), self.group(tail.group)?.schema.version);
-        let kept = || {
-            tail.chunks.lock().iter().rfind(|it| it.schema_version == version && it.answers(after, asked_at)).cloned()
-        };
+        let (asked_at, version) = (self.runtime.instant(), self.version(tail.group)?);
+        let kept =
+            || tail.chunks.lock().iter().rfind(|it| it.version == version && it.answers(after, asked_at)).cloned();
         let is_behind = || tail.chunks.lock().back().is_some_and(|newest| after < newest.until);
         if let Some(chunk) = kept() {
             return Ok(chunk);
@@ -162,6 +162,11 @@ impl ChangeLogs {
         group.ok_or_else(|| ApiError::new(ErrorKind::NotFound, "the feature group was deleted"))
     }
 
+    fn version(&self, id: FeatureGroupId) -> Result<GroupVersion, ApiError> {
+        let group = self.group(id)?;
+        Ok(GroupVersion::of(&group, &self.catalog.borrow()))
+    }
+
     async fn read(
         &self,
         &Tail { group: id, stream, .. }: &Tail,
@@ -177,6 +182,7 @@ impl ChangeLogs {
             wait_ms: wait.as_millis() as u32,
             ..Default::default()
         };
+        let before = self.version(id)?;
         let (GroupEvents { events, trimmed_sequence, .. }, end) = self.call(stream, request).await?;
         if end.sequence < after {
             let message = format!("the position is after the last event of a shard: stream={stream}");
@@ -185,13 +191,13 @@ impl ChangeLogs {
         let until = events.last().map_or(after, |event| event.sequence);
         let rows =
             events.into_iter().map(|event| OfflineRow::of_event(stream, event)).collect::<Result<Vec<_>, _>>()?;
-        let (rows, schema_version) = self.convert(id, &rows).await?;
+        let (rows, schema) = self.convert(id, &rows).await?;
         Ok(Arc::new(Chunk {
             stream,
             after,
             until,
             rows,
-            schema_version,
+            version: GroupVersion { schema, ..before },
             trimmed_sequence,
             end,
             read_at: self.runtime.instant(),

@@ -51,9 +51,10 @@ impl Subscription {
     }
 
     async fn send_round(&mut self) -> Result<(), Error> {
-        let (selection, session) = (self.select()?, self.inner.session(&self.caller, self.cancellation.clone())?);
+        let (mut selection, session) = (self.select()?, self.inner.session(&self.caller, self.cancellation.clone())?);
         let opened = session.table(&selection.group, None).await?;
         let offsets = self.check_table(opened.table.as_ref()).await?;
+        let erasure = last_erasure(opened.table.as_ref()).await?;
         let unsent = session.read(opened.provider)?.filter(is_unsent(&self.position)?)?;
         let end = end_of_round(unsent.clone(), ROUND_VALUES_MAX / selection.schema.fields().len()).await?;
         let has_column = |name: &&String| unsent.schema().has_column_with_unqualified_name(name);
@@ -66,15 +67,8 @@ impl Subscription {
         };
         let mut batches = rows.select(columns)?.sort(vec![stamp().sort(true, false)])?.execute_stream().await?;
         while let Some(batch) = batches.try_next().await? {
-            let now = self.select()?;
-            if now.schema != selection.schema || now.group.schema.version != selection.group.schema.version {
-                return Err(ApiError::new(
-                    ErrorKind::Unavailable,
-                    "the features have changed, subscribe again with the last position",
-                )
-                .into());
-            }
-            self.send(&now, &now.project(&batch)?).await?;
+            selection = self.select_again(&selection, erasure).await?;
+            self.send(&selection, &selection.project(&batch)?).await?;
         }
         if end.is_none() {
             // The last events up to an offset may have been purged.
@@ -84,6 +78,26 @@ impl Subscription {
             self.position.finish_closed_streams(&self.streams);
         }
         Ok(())
+    }
+
+    /// Checks that a round may go on, whose table had this last erasure.
+    ///
+    /// # Errors
+    /// `Unavailable` if the round has other columns than the group, or may have rows that are purged.
+    async fn select_again(&self, before: &Selection, erasure: Option<u64>) -> Result<Selection, Error> {
+        let again =
+            |what| ApiError::new(ErrorKind::Unavailable, format!("{what}, subscribe again with the last position"));
+        let now = self.select()?;
+        if now.schema != before.schema || now.version.schema != before.version.schema {
+            return Err(again("the features have changed").into());
+        }
+        if now.version != before.version {
+            let session = self.inner.session(&self.caller, self.cancellation.clone())?;
+            if last_erasure(session.table(&now.group, None).await?.table.as_ref()).await? != erasure {
+                return Err(again("a purge has changed the table").into());
+            }
+        }
+        Ok(now)
     }
 
     /// Returns the offset of each stream in which the table is ahead of the subscriber.
@@ -112,6 +126,10 @@ impl Subscription {
         }
         Ok(offsets)
     }
+}
+
+async fn last_erasure(table: Option<&OfflineTable>) -> Result<Option<u64>, Error> {
+    Ok(if let Some(table) = table { table.last_erasure().await? } else { None })
 }
 
 fn removed_until_us(table: &OfflineTable) -> Result<i64, Error> {
