@@ -87,6 +87,7 @@ def test_loads_and_purges_have_no_events_but_are_announced(store: granary.DevSto
     group.purge([3])
     messages = list(group.subscribe(start.position, until_caught_up=True))
     assert by_record(rows_of(messages)) == [(2, "put", 2)]
+    assert messages[0].table_changed_at is None and messages[-1].table_changed_at is not None
     assert start.table_changed_at is None and before is not None
     wait_until(lambda: (end_of(group).table_changed_at or before) > before, "the purge is announced")
 

@@ -147,10 +147,12 @@ impl Subscription {
 
     /// Sets the position, and sends it.
     async fn start(&mut self, start: Option<Start>) -> Result<(), Error> {
-        let selection = self.select()?;
+        let mut selection = self.select()?;
         match start {
             Some(Start::Position(text)) => {
                 self.position = Position::parse(&text, &selection.group, &self.inner.catalog.borrow())?;
+                // So the subscriber sees a change that has happened between two calls.
+                selection.version.table_changed_at_us = self.position.table_changed_at_us;
             }
             Some(Start::FromBeginning(true)) => {
                 let removed_until_us = self.history_removed_until_us(&selection).await?;
@@ -233,6 +235,7 @@ impl Subscription {
 
     /// Sends rows with the selection's schema in one or more messages, and moves the position past the rows.
     async fn send(&mut self, selection: &Selection, rows: &RecordBatch) -> Result<(), Error> {
+        self.position.table_changed_at_us = selection.version.table_changed_at_us;
         let mut pieces = Pieces::of(rows, self.inner.settings.message_bytes_max);
         while let Some((piece, ipc)) = pieces.encode_next()? {
             self.position.advance(&piece);

@@ -33,6 +33,9 @@ pub(super) struct Position {
     /// The cluster that has sent the position. A clone has the group's id too, but another history.
     #[prost(string, tag = "6")]
     cluster: String,
+    /// As in the message that had the position.
+    #[prost(int64, tag = "7")]
+    pub(super) table_changed_at_us: i64,
 }
 
 /// How far a subscriber is in one stream.
@@ -177,9 +180,10 @@ mod tests {
             others_until: 6,
             lacks_closed_streams: true,
             cluster: "a".to_owned(),
+            table_changed_at_us: 7,
         };
         let text = position.text();
-        assert_eq!(text, "CAEQAhoPCgVhLTEtMRIGCAMQBBgFIAYoATIBYf6Z6vA");
+        assert_eq!(text, "CAEQAhoPCgVhLTEtMRIGCAMQBBgFIAYoATIBYTgHnizOyw");
         assert_eq!(Position::of_text(&text), Some(position));
         assert!((0..text.len()).all(|len| Position::of_text(&text[..len]).is_none()));
     }
