@@ -44,6 +44,8 @@ def test_tail_prints_each_format_and_keeps_its_position(cluster):
     assert (resumed(), resumed()) == ([7], [])
     cluster.online.call("PutRecord", **person("crew", trips=8))
     assert resumed() == [8]
+    cluster.online.call("PutRecord", **person("crew"), target_stores=["TARGET_STORE_OFFLINE"])
+    assert [line.endswith("granary_is_online=false") for line in tail().splitlines()] == [False, False, True]
     wait_until(lambda: "feed" in cluster.history.granary("feature-group", "usage", "crew"), 30, "the usage")
 
 

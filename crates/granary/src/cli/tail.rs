@@ -5,11 +5,11 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::Context as _;
-use arrow::array::{Array, RecordBatch};
+use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::datatypes::SchemaRef;
 use arrow::util::display::array_value_to_string;
 use clap::Args;
-use granary_offline_store::{API_INVOCATION_TIME, IS_DELETED, OPERATION, WRITE_TIME};
+use granary_offline_store::{API_INVOCATION_TIME, IS_DELETED, IS_ONLINE, OPERATION, WRITE_TIME};
 use granary_proto::v1::subscribe_request::Start;
 use granary_proto::v1::{Changes, SubscribeRequest};
 use granary_runtime::Runtime;
@@ -142,7 +142,7 @@ impl Tail<'_> {
     }
 }
 
-/// For each event a line with its write time, its operation, and the features that have a value.
+/// For each event a line with its write time, its operation, the features that have a value, and a mark if it is only offline.
 fn text_lines(rows: &RecordBatch) -> anyhow::Result<String> {
     let is_feature =
         |name: &str| !name.starts_with("granary_") && ![WRITE_TIME, API_INVOCATION_TIME, IS_DELETED].contains(&name);
@@ -156,6 +156,8 @@ fn text_lines(rows: &RecordBatch) -> anyhow::Result<String> {
         for (name, column) in columns().filter(|(name, column)| is_feature(name) && column.is_valid(row)) {
             words.push(format!("{name}={}", shell_word(&array_value_to_string(column, row)?)));
         }
+        let is_online = rows.column_by_name(IS_ONLINE).and_then(|column| column.as_boolean_opt());
+        words.extend(is_online.filter(|it| it.is_valid(row) && !it.value(row)).map(|_| format!("{IS_ONLINE}=false")));
         text += &(words.join(" ") + "\n");
     }
     Ok(text)

@@ -38,7 +38,7 @@ impl Format {
 pub(super) fn csv_format(schema: &Schema) -> Result<WriterBuilder, Error> {
     if let Some(field) = schema.fields().iter().find(|field| field.data_type().is_nested()) {
         let name = field.name();
-        return Err(Error::invalid(format!("CSV cannot hold the collections in column {name:?}: use .parquet")));
+        return Err(Error::invalid(format!("CSV cannot hold the collections in column {name:?}: use Parquet or JSON")));
     }
     let format = WriterBuilder::new().with_timestamp_format(CSV_TIME.to_owned());
     Ok(format.with_timestamp_tz_format(format!("{CSV_TIME}%:z")))
