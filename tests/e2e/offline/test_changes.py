@@ -46,6 +46,8 @@ def test_tail_prints_each_format_and_keeps_its_position(cluster):
     assert resumed() == [8]
     cluster.online.call("PutRecord", **person("crew"), target_stores=["TARGET_STORE_OFFLINE"])
     assert [line.endswith("granary_is_online=false") for line in tail().splitlines()] == [False, False, True]
+    cluster.history.granary("purge", "crew", "--record=1")
+    wait_until(lambda: "without events" in tail("--position-file", cluster.directory / "crew"), 30, "a warning about the purge")
     wait_until(lambda: "feed" in cluster.history.granary("feature-group", "usage", "crew"), 30, "the usage")
 
 

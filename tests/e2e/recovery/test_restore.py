@@ -83,7 +83,7 @@ def story(tmp_path_factory):
 def tail(site, position, code=0, group=PEOPLE):
     """The events of a group after the position in a file, or the error."""
     output = site.offline.granary("tail", group, "--from-beginning", "--until-caught-up", "--output=json", "--position-file", position, code=code)
-    return output if code else [json.loads(line) for line in output.splitlines()]
+    return output if code else [json.loads(line) for line in output.splitlines() if "without events" not in line]
 
 
 def assert_has_the_cases_and_the_policy(story, site):
