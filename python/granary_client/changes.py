@@ -51,7 +51,7 @@ class Subscription:
     def __init__(
         self, connection: Connection, request: wire.SubscribeRequest, until_caught_up: bool, retry_for: float
     ) -> None:
-        self._connection, self._request = connection, request
+        self._connection, self._request = connection.for_method(_SUBSCRIBE), request
         self._until_caught_up, self._retry_for = until_caught_up, retry_for
         self._call: Any = None
         self._is_closed = False
@@ -101,7 +101,7 @@ class Subscription:
             if not self._is_closed and (message := next(self._call, None)) is not None:
                 return message  # type: ignore[no-any-return]
         except grpc.RpcError as failure:
-            error = from_rpc(failure, self._connection.endpoint_of(_SUBSCRIBE))
+            error = from_rpc(failure, self._connection.endpoint)
         self._call.cancel()
         self._call = None
         raise StopIteration if self._is_closed else error

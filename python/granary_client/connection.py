@@ -250,8 +250,8 @@ class Connection(_ConnectionBase):
         Raises:
             GranaryError: Of the type that says what to do.
         """
-        if self._queries and call.method.needs_query_service:
-            return self._queries.run(call)
+        if (other := self.for_method(call.method)) is not self:
+            return other.run(call)
         timeout = self.timeout if call.timeout is None else call.timeout
         # A query may take minutes, but a server that is away is reported after the connection's timeout.
         started = time.monotonic()
@@ -287,15 +287,13 @@ class Connection(_ConnectionBase):
                 response.cancel()  # ends the query if the parser has stopped early
 
     def open_stream(self, method: Method, request: Message) -> Any:
-        """Starts a call without a deadline and without retries, and returns gRPC's iterator of its responses."""
-        if self._queries and method.needs_query_service:
-            return self._queries.open_stream(method, request)
+        """Starts a call without a deadline and without retries on this connection, and returns gRPC's iterator of its responses."""
         self.credentials.refresh()
         return self._channel().callable(method)(request, metadata=(self.credentials.metadata or ()) + trace_headers())
 
-    def endpoint_of(self, method: Method) -> str:
-        """The endpoint that gets the calls of a method."""
-        return self._queries.endpoint if self._queries and method.needs_query_service else self.endpoint
+    def for_method(self, method: Method) -> Connection:
+        """The connection that gets the calls of a method."""
+        return self._queries if self._queries and method.needs_query_service else self
 
     def _channel(self) -> _Channel:
         # Two threads may both open a channel at first. They share its connection, and the other one is dropped.
