@@ -6,6 +6,7 @@ import json
 import re
 import shutil
 import struct
+import urllib.request
 
 import duckdb
 import numpy
@@ -289,6 +290,8 @@ def test_the_source_of_a_window_is_compared(server, name):
     write(server, group, people(300, amount=numpy.full(300, 50.0), city=["Oslo"] * 300))
     features = check(server, group)["features"]
     assert features["amount"]["written_drift"]["drifted"] and not features["city"]["drifts"]
+    page = urllib.request.urlopen(f"{server.endpoint}/-/console/training-sets?q={group}_sums").read().decode()
+    assert "1 drifted" in page and f"groups/{group}/features/amount" in page
 
 
 def test_a_report_is_about_one_period(server, name):
