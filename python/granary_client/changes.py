@@ -32,7 +32,7 @@ class Changes:
         position: Stands for these and all earlier events. Store it with what you have made of the rows.
         is_caught_up: Whether you now have all events from before the subscription began, or last continued after a fault.
         table_changed_at: The time of the last load, import, purge or change of the retention. These have no events,
-            so read the group again if this time changes.
+            so read the group again if this time changes. The first `Changes` after a position has the time as of that position.
     """
 
     rows: Table

@@ -171,7 +171,7 @@ class TableCalls:
 
         Raises:
             Conflict: Also during the iteration: if the retention has removed events after the position, if a restore
-                has taken back events before the position, or if the position is from another group.
+                has taken back events before the position, or if the position is from another group or cluster.
             InvalidRequest: For a view, and for a group without an offline store.
         """
         return Subscription(self._connection, subscribe_request(self.name, start, features), until_caught_up, retry_for)
