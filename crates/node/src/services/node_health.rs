@@ -24,7 +24,11 @@ impl NodeHealth for MetaService {
         if !is_addressed && !is_planted(Mutant::AnswersForLostNode) {
             return Err(Status::failed_precondition("the heartbeat is for another node"));
         }
-        self.catalog.record_heartbeat(NodeId(request.from_node));
+        // A leader that was replaced and forgotten while it was cut off gets no news, unless it fetches the catalog by itself.
+        let has_majority = || self.replicas.meta().is_some_and(|group| group.status().leader.is_some());
+        if request.from_node != context.node.0 || has_majority() {
+            self.catalog.record_heartbeat(NodeId(request.from_node));
+        }
         if let Some(catalog) = request.catalog {
             self.catalog.offer(context.cluster, Arc::new(catalog));
         }
