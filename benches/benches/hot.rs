@@ -182,6 +182,7 @@ fn group_of_50() -> FeatureGroup {
         view_version: None,
         declared_retention_seconds: None,
         serving_log: None,
+        rejected_messages: None,
         event_time: FeatureOrdinal(0),
         online: None,
         offline: None,

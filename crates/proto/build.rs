@@ -13,7 +13,7 @@ const ENCODED: [&str; 3] = ["GetRecordResponse", "BatchGetRecordResponse", "Scan
 const RAW: [&str; 2] = ["PutRecordRequest", "BatchWriteRecordRequest"];
 
 /// Messages of `granary.v1` that the command line prints as JSON, field by field.
-const SERIALIZED: [&str; 32] = [
+const SERIALIZED: [&str; 35] = [
     "AcceptDataLossResponse",
     "DefinitionChange",
     "DefinitionPlan",
@@ -40,6 +40,9 @@ const SERIALIZED: [&str; 32] = [
     "RevertResponse",
     "RunRange",
     "RunsResponse",
+    "SourcePartition",
+    "SourceReplay",
+    "SourceRun",
     "VacuumResponse",
     "ValueChange",
     "VerifyFeatureViewResponse",
@@ -58,6 +61,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "granary/v1/jobs.proto",
         "granary/v1/query.proto",
         "granary/v1/quotas.proto",
+        "granary/v1/sources.proto",
         "granary/internal/v1/transport.proto",
         "granary/internal/v1/shard.proto",
         "granary/internal/v1/consensus.proto",
@@ -66,6 +70,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "granary/internal/v1/backup.proto",
         "granary/internal/v1/job.proto",
         "granary/internal/v1/join.proto",
+        "granary/internal/v1/source.proto",
         "granary/internal/v1/statistics.proto",
         "granary/internal/v1/usage.proto",
         "granary/internal/v1/view.proto",
@@ -85,12 +90,15 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .btree_map(".granary.internal.v1.StatisticsManifest")
         .btree_map(".granary.internal.v1.TrainingSample")
         .btree_map(".granary.internal.v1.Cut")
+        .btree_map(".granary.internal.v1.PartitionState")
         .btree_map(".granary.internal.v1.RepairProgress")
         .btree_map(".granary.internal.v1.ViewReply")
         .btree_map(".granary.internal.v1.ViewsState")
         .boxed(".granary.internal.v1.MetaCommand.command.begin_restore")
         .boxed(".granary.internal.v1.MetaCommand.command.set_serving_log")
+        .boxed(".granary.internal.v1.MetaCommand.command.define_source")
         .boxed(".granary.v1.FeatureGroup.serving_log")
+        .boxed(".granary.v1.FeatureGroup.rejected_messages")
         .build_server(false)
         .codec_path("crate::codec::Codec")
         .extern_path(".granary.v1.Doubles", "crate::PackedFixed64<f64>")

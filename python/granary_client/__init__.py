@@ -55,6 +55,7 @@ from .schema import Schema
 from .selection import ServiceVersion
 from .services import FeatureService, ServiceFeature
 from .skew import Skew, SkewReport
+from .sources import ReplayResult, Source, SourcePartition, SourceStatus
 from .store import DevStore, Store, connect, dev
 from .table import Table
 from .training_matrix import TrainingMatrix
@@ -124,6 +125,7 @@ __all__ = [
     "RefusedRow",
     "RefusedRowsWarning",
     "RepeatedLoadWarning",
+    "ReplayResult",
     "SavedTrainingSet",
     "Schema",
     "ServerError",
@@ -133,6 +135,9 @@ __all__ = [
     "Session",
     "Skew",
     "SkewReport",
+    "Source",
+    "SourcePartition",
+    "SourceStatus",
     "Store",
     "Subscription",
     "Table",

@@ -1,4 +1,4 @@
-"""The methods of a `Store` for files of SQL that describe all of its groups, views and services."""
+"""The methods of a `Store` for files of SQL that describe all of its groups, views, services and sources."""
 
 from __future__ import annotations
 
@@ -54,7 +54,7 @@ class Change:
 
     Attributes:
         action: `create`, `update`, `new version`, `drop`, or `keep` for what is not in the files and is not dropped.
-        kind: `feature group`, `feature view` or `feature service`.
+        kind: `feature group`, `feature view`, `feature service` or `source`.
         name: Without a version.
         version: The version that is created, dropped or kept; None if the change is about no single version.
         details: For people, such as `add the feature age Integral`.
@@ -117,7 +117,7 @@ class DefinitionFileCalls:
             files: As in `plan`. So is `prune`.
             plan: An earlier result of `plan`, or its id. Then exactly these changes are made.
             wait: Returns only when the newest version of each view in the store is ready. If that wait fails, the
-                error says that the files are applied.
+                error says that the files are applied. Sources are not awaited: see `Source.wait`.
             timeout: Seconds to wait for each view.
 
         Raises:
@@ -136,7 +136,7 @@ class DefinitionFileCalls:
         return applied
 
     def export(self, directory: str | os.PathLike[str]) -> list[Path]:
-        """Writes a file for each group, view and service that you may describe, and returns the paths.
+        """Writes a file for each group, view, service and source that you may describe, and returns the paths.
 
         Applying these files changes nothing. Otherwise a warning says why.
 

@@ -9,7 +9,7 @@ from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, TypeVar, overload
 
-from . import control, definitions, erasure, jobs, search
+from . import control, definitions, erasure, jobs, search, sources
 from .access import Access
 from .backup import BackupStatus, describe_backup
 from .connection import BULK_TIMEOUT, DEFAULT_TIMEOUT, Call, Connection, with_defaults
@@ -39,6 +39,7 @@ from .selection import (
     service_or_features,
 )
 from .services import FeatureService, parse_feature_service
+from .sources import Source, SourceStatus
 from .wire import feature_store as wire
 from .times import Moment, to_micros
 from .views import Definitions, FeatureView, define
@@ -380,12 +381,13 @@ class Store(QueryCalls, DefinitionFileCalls):
         return jobs.parse(jobs.wait(self._connection, self._connection.run(jobs.cancel(id)), timeout))
 
     def define(self, sql: str, *, wait: bool = True) -> Definitions:
-        """Runs `CREATE FEATURE GROUP`, `CREATE FEATURE VIEW` and `CREATE FEATURE SERVICE` statements, all or none.
+        """Runs `CREATE` statements for feature groups, feature views, feature services and sources, all or none.
 
         Args:
             sql: Up to 5,000 statements, separated by semicolons. A statement that equals the present definition changes
                 nothing.
             wait: Returns only when the views have their history. Until then, online reads of a new view fail.
+                Sources are not awaited: see `Source.wait`.
 
         Raises:
             InvalidRequest: With the line and the column of the mistake.
@@ -394,7 +396,8 @@ class Store(QueryCalls, DefinitionFileCalls):
         views = {group.name: self._view(group.name, group) for group in response.feature_views}
         for view in views.values() if wait else ():
             view.wait()
-        return Definitions(views, {it.name: parse_feature_service(it) for it in response.feature_services})
+        services = {it.name: parse_feature_service(it) for it in response.feature_services}
+        return Definitions(views, services, {name: self.source(name) for name in response.sources})
 
     def feature_view(self, name: str) -> FeatureView:
         """An existing feature view: `cards`, or `cards@2` for one version. `feature_groups` lists the views too."""
@@ -403,6 +406,19 @@ class Store(QueryCalls, DefinitionFileCalls):
 
     def _view(self, name: str, group: wire.FeatureGroup) -> FeatureView:
         return FeatureView(self._connection, name, group, self._group(definitions.parse_definition(group, name)).get)
+
+    def source(self, name: str) -> Source:
+        """Returns an existing source, which writes the messages of a Kafka topic to a feature group.
+
+        Raises:
+            NotFound: If there is no such source.
+        """
+        found = self._connection.run(sources.describe(name)).source
+        return Source(self._connection, found, lambda group, limit: self.feature_group(group).scan(limit=limit))
+
+    def sources(self) -> list[SourceStatus]:
+        """Returns the state and the lag of each source whose feature group you may describe, sorted by name."""
+        return self._connection.run(sources.listing())
 
     def create_feature_service(
         self,

@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime as dt
 from collections.abc import Callable
 from dataclasses import dataclass
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
 from . import control
 from .connection import Call, Connection, Method
@@ -19,6 +19,9 @@ from .times import Moment, from_millis
 from .view_runs import ViewRuns, list_runs, start_backfill
 from .wire import feature_store as wire
 from .wire import jobs
+
+if TYPE_CHECKING:
+    from .sources import Source
 
 _DEFINE = Method("/granary.v1.FeatureStore/Define", wire.DefineResponse)
 _STATUS = Method("/granary.v1.FeatureStore/GetFeatureViewStatus", wire.FeatureViewStatus)
@@ -183,10 +186,12 @@ class Definitions:
     Attributes:
         views: The feature views, by name.
         services: The feature services, by name, each at its newest version.
+        sources: The sources, by name.
     """
 
     views: dict[str, FeatureView]
     services: dict[str, FeatureService]
+    sources: dict[str, Source]
 
 
 def define(sql: str) -> Call[wire.DefineResponse]:

@@ -17,7 +17,7 @@ from grpc_tools import protoc
 PYTHON = Path(__file__).resolve().parents[1]
 WIRE = PYTHON / "granary_client" / "wire"
 PROTO = PYTHON.parent / "proto"
-FILES = ["feature_store", "query", "jobs", "access", "quotas"]
+FILES = ["feature_store", "query", "jobs", "access", "quotas", "sources"]
 MODULE = '''"""Messages of `proto/granary/v1/{name}.proto`. The types are in the generated `{name}.pyi`."""
 
 from ._load import definitions

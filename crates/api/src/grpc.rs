@@ -10,6 +10,7 @@ mod features;
 mod ingest;
 mod messages;
 pub(crate) mod quotas;
+pub(crate) mod sources;
 mod writes;
 
 use std::future::Future;

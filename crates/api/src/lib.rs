@@ -42,6 +42,7 @@ use granary_proto::feast::serving::serving_service_server::ServingServiceServer;
 use granary_proto::v1::access_server::AccessServer;
 use granary_proto::v1::feature_store_server::FeatureStoreServer;
 use granary_proto::v1::quotas_server::QuotasServer;
+use granary_proto::v1::sources_server::SourcesServer;
 use granary_proto::{DESCRIPTORS, MESSAGE_LEN_MAX};
 use granary_router::{GuardedRouter, Router};
 use prometheus::Registry;
@@ -52,6 +53,7 @@ use tonic_health::server::HealthReporter;
 use aws::{AwsHandler, Service};
 use feast::{FeastApi, FeatureReader, ServingService};
 use grpc::quotas::QuotaService;
+use grpc::sources::SourceService;
 use grpc::{AccessService, FeatureStoreService};
 use metrics::Metrics;
 use server::{RequestHandler, Services};
@@ -178,6 +180,7 @@ impl Api {
         self.grpc
             .add_service(serving)
             .add_service(QuotasServer::new(QuotaService(self.router.clone())))
+            .add_service(SourcesServer::new(SourceService(self.router.clone())))
             .add_service(reflection);
         let grpc = self.grpc.routes().prepare().into_axum_router();
         let handler = Arc::new(RequestHandler {

@@ -258,6 +258,15 @@ impl AccessControl {
         Caller::new(&self.0.authorizer, Some(Credential::permanent(principal)), connection)
     }
 
+    /// The caller whose name the writes of a source have, and to whom quotas apply. It must not be asked for permissions.
+    ///
+    /// # Errors
+    /// `Invalid` for a name that no source can have.
+    pub fn caller_of_source(&self, source: &str) -> Result<Caller, Error> {
+        let credential = Credential::permanent(Principal::new(&format!("source:{source}"), [])?);
+        Ok(Caller::new(&self.0.authorizer, Some(credential), &ConnectionInfo::default()))
+    }
+
     /// The caller of a job that this process takes over, from [`Caller::to_stored`]. The text must come from Granary's own
     /// objects in the warehouse. A caller with an access key gets the roles that the key has now.
     ///

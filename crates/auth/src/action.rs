@@ -16,6 +16,8 @@ pub enum ResourceType {
     Feature,
     /// A feature service.
     FeatureService,
+    /// A connection to Kafka.
+    Connection,
     /// A resource of Athena, Glue, S3 or Lake Formation.
     AwsResource,
 }
@@ -84,6 +86,7 @@ actions! {
     UpdateFeatureService = "granary:UpdateFeatureService" on FeatureService in Manage,
     DeleteFeatureService = "granary:DeleteFeatureService" on FeatureService in Manage,
     PlanDefinitions = "granary:PlanDefinitions" on Cluster in Manage,
+    UseConnection = "granary:UseConnection" on Connection in Connect,
     ReadMetrics = "granary:ReadMetrics" on Cluster in Monitor,
     DescribeCluster = "granary:DescribeCluster" on Cluster in Monitor,
     ReadQuotas = "granary:ReadQuotas" on Cluster in Monitor,
@@ -194,7 +197,7 @@ impl fmt::Display for Action {
 const ENTITY_TYPES: &str = "\
 entity Role;
 entity User in [Role] { name: String };
-entity Cluster, FeatureGroup, FeatureService, AwsResource { name: String, arn: String } tags String;
+entity Cluster, FeatureGroup, FeatureService, Connection, AwsResource { name: String, arn: String } tags String;
 entity Feature in [FeatureGroup] { name: String, arn: String } tags String;
 
 type Request = { source_ip: ipaddr, time: datetime, tls: Bool };

@@ -96,6 +96,8 @@ enum Decision {
     ByPolicies(Verdict),
     /// A view or a serving log is refused because of its source.
     BySource(Verdict),
+    /// Rejected messages are refused because of their connection or their target.
+    ByOrigin(Verdict),
 }
 
 impl Decision {
@@ -119,6 +121,10 @@ impl Decision {
             Self::ByPolicies(Verdict::NotPermitted) => "no statement permits it".to_owned(),
             Self::ByPolicies(Verdict::Permitted(id)) => format!("statement {id} permits it"),
             Self::ByPolicies(Verdict::Forbidden(id)) => format!("statement {id} forbids it"),
+            Self::ByOrigin(verdict) => format!(
+                "rejected messages need UseConnection on their connection, and all features of their source's group, and {}",
+                Self::ByPolicies(verdict.clone()).reason()
+            ),
             Self::BySource(verdict) => format!(
                 "a view or a serving log needs the same permission on its source and on the features that it reads, and {}",
                 Self::ByPolicies(verdict.clone()).reason()
@@ -449,7 +455,7 @@ impl Caller {
         let context = || entities::context(connection, authorizer.runtime.now_millis());
         let (verdict, mut hidden) = policies.decide(&credential.principal, action, resource, context);
         if let (Resource::Group(group), Verdict::Permitted(_)) = (resource, &verdict)
-            && (group.view_version.is_some() || group.serving_log.is_some())
+            && (group.view_version.is_some() || group.is_generated())
             && action.group() == Action::ReadFeature.group()
         {
             let decide_input = |id, action| {
@@ -469,6 +475,18 @@ impl Caller {
                 };
                 if let Err(refusal) = inherited {
                     return plain(Decision::BySource(refusal));
+                }
+            }
+            // A rejected message may have any field of the topic, also for features that were added later.
+            if let Some(rejected) = &group.rejected_messages {
+                let connection = Resource::Connection(&rejected.connection);
+                let (of_connection, _) =
+                    policies.decide(&credential.principal, Action::UseConnection, connection, context);
+                let (_, hidden) = decide_input(rejected.target.group, action)?;
+                if let refusal @ (Verdict::Forbidden(_) | Verdict::NotPermitted) =
+                    hidden.refusal_of(&Vec::from_iter(hidden.ordinals())).unwrap_or(of_connection)
+                {
+                    return plain(Decision::ByOrigin(refusal));
                 }
             }
             // A serving log has online values, which may never have been in a history.

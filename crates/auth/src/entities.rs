@@ -29,6 +29,8 @@ pub enum Resource<'a> {
     Feature(&'a FeatureGroup, &'a Feature),
     /// A feature service, by its name.
     Service(&'a str),
+    /// A connection to Kafka, by its name in the configuration of the consumers.
+    Connection(&'a str),
     /// A resource of another AWS service by its ARN; `*` for an action that has none.
     Aws(&'a str),
 }
@@ -47,6 +49,7 @@ impl<'a> Resource<'a> {
             Self::NewGroup(name, _) => uid("FeatureGroup", name),
             Self::Feature(group, feature) => uid("Feature", &format!("{}/{}", group.name, feature.name)),
             Self::Service(name) => uid("FeatureService", name),
+            Self::Connection(name) => uid("Connection", name),
             Self::Aws(arn) => uid("AwsResource", arn),
         }
     }
@@ -67,6 +70,7 @@ impl<'a> Resource<'a> {
                 (&feature.name, group_arn(&group.name), group.tags.iter().chain(&feature.parameters).collect())
             }
             Self::Service(name) => (name, format!("{arn_prefix}feature-service/{name}"), BTreeMap::new()),
+            Self::Connection(name) => (name, format!("{arn_prefix}connection/{name}"), BTreeMap::new()),
             Self::Aws(arn) => (arn.splitn(6, ':').last().unwrap_or(arn), (*arn).to_owned(), BTreeMap::new()),
         };
         // Otherwise a tag could pass for the second key of one that the resource does not have.
@@ -129,8 +133,18 @@ pub(crate) fn time_text(ms: u64) -> String {
 
 fn uid(kind: &str, id: &str) -> EntityUid {
     // Parsing the name of a type takes longer than most decisions.
-    static TYPES: LazyLock<[EntityTypeName; 8]> = LazyLock::new(|| {
-        let names = ["User", "Role", "Action", "Cluster", "FeatureGroup", "Feature", "FeatureService", "AwsResource"];
+    static TYPES: LazyLock<[EntityTypeName; 9]> = LazyLock::new(|| {
+        let names = [
+            "User",
+            "Role",
+            "Action",
+            "Cluster",
+            "FeatureGroup",
+            "Feature",
+            "FeatureService",
+            "Connection",
+            "AwsResource",
+        ];
         names.map(|name| name.parse().expect("an identifier"))
     });
     let kind = TYPES.iter().find(|it| it.basename() == kind).expect("a type of the schema");

@@ -24,6 +24,7 @@ mod reports;
 pub mod search;
 mod services;
 mod serving_log;
+mod sources;
 mod state;
 mod sync;
 mod view;
@@ -36,7 +37,7 @@ pub use entries::{NodeEntry, ReplicaEntry, ShardEntry};
 pub use key_states::{KEY_STATES_VERSION, KeyStates};
 pub use membership::{
     BACKUP_VERSION, BULK_LOADS_VERSION, CLUSTER_VERSION, COMPUTED_FEATURES_VERSION, ENCRYPTION_VERSION,
-    MONITORING_VERSION, Membership, QUOTAS_VERSION, REVERTS_VERSION, RaftGroup, ReplicaMove,
+    MONITORING_VERSION, Membership, QUOTAS_VERSION, REVERTS_VERSION, RaftGroup, ReplicaMove, SOURCES_VERSION,
 };
 pub use offline::{OfflineDefaults, resolve_offline};
 pub use policies::{POLICY_BYTES_MAX, Policies};
@@ -46,6 +47,7 @@ pub use recovery::bypasses_kms_key;
 pub use reports::{fetch_reports, newest_reports};
 pub use services::{FeatureService, ServiceSelection, ServiceVersion};
 pub use serving_log::NewServingLog;
+pub use sources::{SOURCE_PARTITIONS_MAX, rejected_group, source_status, writes_to};
 pub use state::{
     CATALOG_BYTES_MAX, CatalogState, FOUNDING_NODE_MAX, NODE_COUNT_MAX, SERVICE_FEATURE_COUNT_MAX,
     SERVICE_SELECTION_COUNT_MAX, SERVICE_VERSION_COUNT_MAX, UnknownCommand, check_new,

@@ -11,7 +11,7 @@ use crate::{Error, ReplicaEntry};
 /// be written only once [`Membership::cluster_version`] has reached it.
 ///
 /// A cluster has version 0 while it is being created. Version 4 is the first that any cluster of this format has had.
-pub const CLUSTER_VERSION: u32 = 11;
+pub const CLUSTER_VERSION: u32 = 12;
 
 /// The first cluster version with batches of definitions and versions of views.
 pub const COMPUTED_FEATURES_VERSION: u32 = 6;
@@ -29,6 +29,8 @@ pub const QUOTAS_VERSION: u32 = 9;
 pub const REVERTS_VERSION: u32 = 10;
 /// The first cluster version whose catalog has baselines and serving logs.
 pub const MONITORING_VERSION: u32 = 11;
+/// The first cluster version with sources.
+pub const SOURCES_VERSION: u32 = 12;
 
 /// The changes of a cluster that are requested or in progress.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

@@ -15,6 +15,7 @@ mod recovery;
 mod services;
 mod shards;
 mod snapshot;
+mod sources;
 mod tags;
 mod updates;
 mod views;
@@ -68,6 +69,7 @@ pub struct CatalogState {
     services: BTreeMap<String, Arc<FeatureService>>,
     /// Encoded size of `services`; derived from `services`.
     services_bytes: usize,
+    sources: Arc<BTreeMap<String, Arc<granary_proto::v1::Source>>>,
     definitions: DefinitionsVersion,
     policies: Arc<Policies>,
     warehouse: Option<WarehouseEntry>,
@@ -95,6 +97,7 @@ impl CatalogState {
             groups_bytes: 0,
             services: BTreeMap::new(),
             services_bytes: 0,
+            sources: Arc::default(),
             definitions: DefinitionsVersion::default(),
             policies: Arc::default(),
             warehouse: None,
@@ -145,6 +148,12 @@ impl CatalogState {
             Command::SetServingLog(set) => self.set_serving_log(set).map(Outcome::FeatureService),
             Command::DeleteFeatureService(delete) => self.delete_service(delete).map(|()| Outcome::Done(true)),
             Command::Define(define) => self.define(define).map(|()| Outcome::Done(true)),
+            Command::DefineSource(define) => self.define_source(define).map(|()| Outcome::Done(true)),
+            Command::ChangeSource(command) => {
+                let change = command.change.as_ref().ok_or(UnknownCommand { index })?;
+                self.change_source(command.source, change).map(|()| Outcome::Done(true))
+            }
+            Command::DeleteSource(delete) => self.delete_source(delete).map(|()| Outcome::Done(true)),
             Command::Batch(batch) => self.apply_batch(index, batch)?.map(|()| Outcome::Done(true)),
             Command::MarkViewReady(id) => self.mark_view_ready(FeatureGroupId(*id)).map(|()| Outcome::Done(true)),
             Command::SetProperties(set) => self.set_properties(set).map(|group| group_of(&group)),
@@ -208,6 +217,7 @@ impl CatalogState {
         .with_quotas(Arc::clone(&self.quotas))
         .with_recovery(self.recovery.clone())
         .with_key_states(Arc::clone(&self.key_states))
+        .with_sources(Arc::clone(&self.sources))
         .with_definitions(self.definitions.clone())
     }
 }

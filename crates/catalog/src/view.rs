@@ -38,6 +38,7 @@ pub struct CatalogView {
     shards: Vec<ShardEntry>,
     membership: Membership,
     quotas: Arc<Quotas>,
+    pub(crate) sources: Arc<BTreeMap<String, Arc<v1::Source>>>,
     pub(crate) next_ids: NextIds,
     pub(crate) recovery: Recovery,
     table: Option<Arc<SlotTable>>,
@@ -107,6 +108,7 @@ impl CatalogView {
             refusal: None,
             warehouse: None,
             quotas: Arc::default(),
+            sources: Arc::default(),
             key_states: Arc::default(),
             recovery: Recovery::default(),
             nodes,
@@ -172,6 +174,10 @@ impl CatalogView {
 
     pub(crate) fn with_key_states(self, key_states: Arc<KeyStates>) -> Self {
         Self { key_states, ..self }
+    }
+
+    pub(crate) fn with_sources(self, sources: Arc<BTreeMap<String, Arc<v1::Source>>>) -> Self {
+        Self { sources, ..self }
     }
 
     pub(crate) fn with_quotas(self, quotas: Arc<Quotas>) -> Self {

@@ -35,6 +35,7 @@ pub(crate) enum Section {
     TrainingSets,
     Lineage,
     Usage,
+    Sources,
     Jobs,
     Sql,
     Cluster,
@@ -42,12 +43,13 @@ pub(crate) enum Section {
     None,
 }
 
-const SECTIONS: [(Section, &str, &str); 9] = [
+const SECTIONS: [(Section, &str, &str); 10] = [
     (Section::Groups, "", "Feature groups"),
     (Section::Services, "services", "Services"),
     (Section::TrainingSets, "training-sets", "Training sets"),
     (Section::Lineage, "lineage", "Lineage"),
     (Section::Usage, "usage", "Usage"),
+    (Section::Sources, "sources", "Sources"),
     (Section::Jobs, "jobs", "Jobs"),
     (Section::Sql, "sql", "SQL"),
     (Section::Cluster, "cluster", "Cluster"),

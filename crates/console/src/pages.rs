@@ -13,6 +13,7 @@ pub(crate) mod records;
 pub(crate) mod runs;
 pub(crate) mod search;
 pub(crate) mod services;
+pub(crate) mod sources;
 pub(crate) mod sql;
 pub(crate) mod training_sets;
 pub(crate) mod usage;
@@ -76,6 +77,7 @@ fn heading(visit: &Visit, group: &FeatureGroup) -> Markup {
             @if let Some(view) = &group.view { "Window view of " (group_link(&view.source_name)) }
             @else if group.schedule.is_some() { "Scheduled view" }
             @else if let Some(log) = &group.serving_log { "Serving log of " a href=(service_url(&log.service, log.version)) { (log.reference()) } }
+            @else if let Some(rejected) = &group.rejected_messages { "Rejected messages of " a href=(crate::layout::url(&format!("sources#{}", rejected.source))) { (rejected.source) } }
             @else { "Feature group" }
             @if let Some(description) = &group.description { " · " (description) }
             (tag_badges(&group.tags))

@@ -32,6 +32,8 @@ pub enum Named<'a> {
     Group(&'a str),
     /// A feature service.
     Service(&'a str),
+    /// The connection of a source.
+    Connection(&'a str),
 }
 
 /// The permissions that a plan needs. Those for its commands are checked afterwards. All methods return `Unavailable`
@@ -70,4 +72,6 @@ pub struct Plan {
     pub views: Vec<String>,
     /// The name and the version of each feature service in the files.
     pub services: Vec<(String, u32)>,
+    /// The name of each source in the files.
+    pub sources: Vec<String>,
 }

@@ -44,6 +44,7 @@ mod search;
 mod selection;
 mod settings;
 mod show_config;
+mod source;
 mod sql;
 mod statement;
 mod status;
@@ -199,6 +200,7 @@ fn serves(command: &Command) -> bool {
             | Command::Router(_)
             | Command::Compactor(_)
             | Command::Query(_)
+            | Command::Consumer(_)
             | Command::Controller { .. }
     )
 }
@@ -220,6 +222,7 @@ async fn run(cli: Cli, config: Config, runtime: Runtime) -> anyhow::Result<()> {
         Command::Router(_) => Box::pin(roles::router(config, runtime)).await,
         Command::Compactor(_) => Box::pin(roles::compactor(config, runtime)).await,
         Command::Query(_) => Box::pin(roles::query(config, runtime)).await,
+        Command::Consumer(_) => Box::pin(roles::consumer(config, runtime)).await,
         Command::Controller { stateful_set } => Box::pin(roles::controller(config, stateful_set, runtime)).await,
         Command::KubernetesZone { machine, label, file } => {
             granary_controller::write_zone(&machine, &label, &file).await
@@ -247,6 +250,7 @@ async fn run(cli: Cli, config: Config, runtime: Runtime) -> anyhow::Result<()> {
         Command::FeatureView(command) => {
             Box::pin(feature_view::run(&Context::with_timeout(&global, UPLOAD_TIMEOUT)?, command, &runtime)).await
         }
+        Command::Source(command) => Box::pin(source::run(&Context::new(&global)?, command, &runtime)).await,
         Command::Job(command) => job::run(&Context::for_long_calls(&global)?, command).await,
         Command::Purge(args) => purge::run(&Context::for_long_calls(&global)?, args).await,
         Command::FeatureGroup(FeatureGroupCommand::Check(args)) => {

@@ -11,6 +11,7 @@ use granary_proto::v1::feature_store_client::FeatureStoreClient;
 use granary_proto::v1::jobs_client::JobsClient;
 use granary_proto::v1::query_client::QueryClient;
 use granary_proto::v1::quotas_client::QuotasClient;
+use granary_proto::v1::sources_client::SourcesClient;
 use granary_proto::{MESSAGE_LEN_MAX, v1};
 use granary_runtime::Runtime;
 use granary_transport::{Credentials, GrpcChannel, RetryingChannel};
@@ -42,6 +43,8 @@ pub(crate) struct Client {
     pub(crate) access: AccessClient<RetryingChannel>,
     /// For quotas and usage.
     pub(crate) quotas: QuotasClient<RetryingChannel>,
+    /// For the sources that read from Kafka.
+    pub(crate) sources: SourcesClient<RetryingChannel>,
     /// For the offline store.
     pub(crate) query: QueryClient<RetryingChannel>,
     /// For changes of its tables.
@@ -61,10 +64,11 @@ impl Client {
             .max_decoding_message_size(MESSAGE_LEN_MAX)
             .max_encoding_message_size(MESSAGE_LEN_MAX);
         let quotas = QuotasClient::new(router.clone()).max_decoding_message_size(MESSAGE_LEN_MAX);
+        let sources = SourcesClient::new(router.clone()).max_decoding_message_size(MESSAGE_LEN_MAX);
         let access = AccessClient::new(router).max_decoding_message_size(MESSAGE_LEN_MAX);
         let jobs = JobsClient::new(channel.clone()).max_decoding_message_size(MESSAGE_LEN_MAX);
         let query = QueryClient::new(channel).max_decoding_message_size(MESSAGE_LEN_MAX);
-        Ok(Self { endpoint: endpoint.to_owned(), throttled_wait_max, store, access, quotas, query, jobs })
+        Ok(Self { endpoint: endpoint.to_owned(), throttled_wait_max, store, access, quotas, sources, query, jobs })
     }
 
     /// Sends queries and jobs through another client.

@@ -6,6 +6,7 @@
 //! | `router` | the public API on one port | the seeds |
 //! | `compactor` | metrics | the seeds, the object store |
 //! | `query` | SQL, joins, Athena, Glue, S3 and the console on one port | the seeds, the object store |
+//! | `consumer` | metrics | the seeds, Kafka |
 //! | `dev` | all of these in one process | a disk |
 //! | `controller` | metrics | the seeds, Kubernetes |
 
@@ -16,6 +17,7 @@ mod corked;
 pub(crate) mod dev;
 mod flood_threads;
 mod http;
+mod kafka;
 mod key_uses;
 mod kms;
 mod offline;
@@ -55,6 +57,9 @@ use security::Security;
 use service_settings::ServiceSettings;
 use shutdown::{ClosesConnections, StopSignals};
 use store_health::StoreHealth;
+
+/// The role in the reports about sources, which a consumer sends beside the reports of its process, and more often.
+pub(crate) const SOURCE_REPORTS: &str = "sources";
 
 /// What every role begins with.
 struct Process {
@@ -279,6 +284,33 @@ pub(crate) async fn query(config: Config, runtime: Runtime) -> anyhow::Result<()
     server.await.context("serve queries")?;
     probes.await.context("serve probes")?;
     tokio_runtime.shutdown_background();
+    stopped
+}
+
+/// Runs a consumer until the process is asked to stop.
+pub(crate) async fn consumer(config: Config, runtime: Runtime) -> anyhow::Result<()> {
+    let missing = || granary_types::Error::invalid("a consumer needs --connections, or the setting kafka.connections");
+    let connections = config.kafka.connections.clone().ok_or_else(missing)?;
+    let Process { runtime, signals, registry, security } = Process::start(&config, runtime).await?;
+    let probes = security.bind(&config.metrics.listen).await?;
+    let parts = ServiceSettings::new(&config, &runtime);
+    parts.measure_memory(&registry)?;
+    let catalog = follow_catalog("consumer", &runtime, &config.cluster.seeds, &security, &registry)?;
+    let router = granary_router::Router::new(runtime.clone(), catalog.clone(), parts.router(), &registry);
+    let consumer = kafka::start_consumer(
+        (&connections, &config.kafka.query_service),
+        router.clone(),
+        catalog,
+        &security,
+        &registry,
+    )?;
+    let readiness = signals.readiness(move || router.ready().map_err(|error| error.to_string()));
+    let server = serve(&runtime, probes, Probes::new(registry, readiness).into_service());
+    tracing::info!("the consumer is running");
+    let stopped = wait_for_stop(&runtime).await;
+    runtime.begin_shutdown();
+    consumer.await.context("stop the consumer")?;
+    server.await.context("serve probes")?;
     stopped
 }
 

@@ -62,6 +62,10 @@ impl Cluster {
         let mut command = Command::new(env!("CARGO_BIN_EXE_granary"));
         command.args(["dev", "--shards", "1", "--listen", "127.0.0.1:0", "--data-dir"]).arg(data_dir);
         command.args(["--set=compactor.statistics_interval=200ms", "--set=node.machine=here"]);
+        // Nothing listens on this port.
+        let connections = data_dir.join("connections.toml");
+        fs::write(&connections, "prod.brokers = ['127.0.0.1:1']").expect("written");
+        command.arg(format!("--set=kafka.connections={}", connections.display()));
         let mut process = command.stdout(Stdio::piped()).spawn().expect("the binary runs");
         let mut stdout = BufReader::new(process.stdout.take().expect("piped"));
         // The process prints its endpoint when every shard has a leader.
@@ -132,6 +136,7 @@ fn exposed_metrics_follow_the_rules_of_promtool() {
     cluster.compare_with_a_training_set();
     cluster
         .run(&["define", "CREATE FEATURE VIEW v AS SELECT id, count(*) OVER last ('1h') AS n FROM users GROUP BY id"]);
+    cluster.run(&["define", "CREATE SOURCE k INTO users FROM KAFKA (connection 'prod', topic 't', format 'json')"]);
     cluster.run(&["define", "CREATE FEATURE VIEW s EVERY '1d' AS SELECT id, count(*) AS n FROM users GROUP BY id"]);
 
     let defined = defined_names();

@@ -9,7 +9,7 @@ mod stored;
 mod to_json;
 
 pub use from_arrow::{count_rows, input_columns, parse_columns, put_columns};
-pub use from_files::{FeatureValues, features_of, listed, missing_features, values_of};
+pub use from_files::{FeatureValues, convert_value, features_of, listed, missing_features, values_of};
 pub use stored::{
     arrow_type, counted_len_at, event_times_of, identifier_at, record_keys, scalar_at, to_array, value_at,
 };

@@ -75,14 +75,15 @@ impl Context {
         }
     }
 
-    /// A line for each serving log that keeps values of the dropped groups.
+    /// A line for each serving log and each group of rejected messages that keeps values of the dropped groups.
     fn logs_of_dropped(&self, job: &RunningJob) -> Result<Vec<String>, Error> {
         let (catalog, mut lines) = (Arc::clone(&self.catalog.borrow()), Vec::new());
-        for log in catalog.groups_with_deleted().filter(|group| group.serving_log.is_some()) {
+        for log in catalog.groups_with_deleted().filter(|group| group.is_generated()) {
+            let noun = if log.serving_log.is_some() { "serving log" } else { "group of rejected messages" };
             if log.inputs().iter().any(|input| job.groups.iter().any(|group| group.id == input.group)) {
                 lines.push(match job.caller.may(Action::DescribeFeatureGroup, Resource::Group(log))? {
-                    true => format!("the serving log {:?}, which must be deleted and dropped too", log.name),
-                    false => "a serving log that the caller may not describe".to_owned(),
+                    true => format!("the {noun} {:?}, which must be deleted and dropped too", log.name),
+                    false => format!("a {noun} that the caller may not describe"),
                 });
             }
         }

@@ -155,6 +155,7 @@ impl Context {
         let ErasedDocuments { queries, not_reached } = self.documents.erase_queries(&mentions).await?;
         receipt.erased_queries += queries;
         receipt.not_reached.extend(not_reached);
+        receipt.not_reached.extend(unreached_messages(&before, &job.groups));
         receipt.not_reached.extend(self.erase_in_failed_runs(job, &before).await?);
         // A view that cannot be rebuilt fails the purge, but only after all other traces are gone.
         let rebuilt = self.rebuild_views(job).await;
@@ -415,6 +416,20 @@ impl Context {
         }
         Ok(())
     }
+}
+
+/// A line for each source that writes to one of the `purged` groups, or has written there. A rejected message has no known record.
+fn unreached_messages(catalog: &CatalogView, purged: &[Arc<FeatureGroup>]) -> Vec<String> {
+    let of_group = |group: &Arc<FeatureGroup>| {
+        let rejected =
+            group.rejected_messages.as_ref().filter(|it| purged.iter().any(|group| group.id == it.target.group))?;
+        Some(format!(
+            "the topic of the source {:?}, and its rejected messages in {:?}, which can be purged by their ids",
+            rejected.source, group.name
+        ))
+    };
+    let lines: BTreeSet<_> = catalog.groups_with_deleted().filter_map(of_group).collect();
+    lines.into_iter().collect()
 }
 
 fn check_not_dropping(groups: &[Arc<FeatureGroup>]) -> Result<(), ApiError> {

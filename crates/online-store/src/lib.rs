@@ -44,6 +44,7 @@ pub use state_machine::deleted_groups::DeletedGroupsStatus;
 pub use state_machine::load::check_piece;
 pub use state_machine::outbox::outbox_bytes_max;
 pub use state_machine::restore::check_restore_piece;
+pub use state_machine::sources::merge_partition_states;
 pub use state_machine::update::MergeResult;
 pub use state_machine::views::OpenView;
 pub use storage::checkpointer::Progress;

@@ -10,5 +10,6 @@ pub(crate) mod load;
 pub(crate) mod outbox;
 pub(crate) mod restore;
 pub(crate) mod slots;
+pub(crate) mod sources;
 pub(crate) mod update;
 pub(crate) mod views;

@@ -4,6 +4,7 @@
 mod computed;
 mod error;
 mod feature_group;
+mod rejected_messages;
 mod schedule;
 mod serving_log;
 mod value;

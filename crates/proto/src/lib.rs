@@ -14,6 +14,7 @@ mod profile;
 mod quota;
 mod raw_message;
 pub mod signature;
+mod source;
 mod usage;
 mod view_status;
 
@@ -22,6 +23,7 @@ pub use encoded_message::{EncodedMessage, MessageWriter};
 pub use lineage::Neighbours;
 pub use packed_fixed64::{Fixed64, PackedFixed64};
 pub use raw_message::{Put, RawMessage};
+pub use source::SourceStart;
 
 /// Includes the server traits of a package.
 macro_rules! include_servers {

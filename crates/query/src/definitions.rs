@@ -1,7 +1,7 @@
-//! The statements that define feature groups, views and services (`docs/reference/definitions.md`).
+//! The statements that define feature groups, views, services and sources (`docs/reference/definitions.md`).
 //!
 //! * `text` splits a file at its keywords and commas, and `statement` and `options` parse what all statements share.
-//! * `group`, `view`, `scheduled_view` and `service` check one kind each. Expressions are stored as they were written.
+//! * `group`, `view`, `scheduled_view`, `service` and `source` check one kind each. Expressions are stored as they were written.
 //! * `plan` compares the definitions with the catalog, and `export` writes the catalog as statements.
 
 mod export;
@@ -11,6 +11,7 @@ mod plan;
 mod scheduled_view;
 mod scope;
 mod service;
+mod source;
 mod statement;
 mod text;
 mod view;

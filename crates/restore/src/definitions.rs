@@ -33,6 +33,18 @@ pub(crate) fn restored_catalog(
     (catalog.recovery, catalog.warehouse_token) = (None, 0);
     catalog.table_witnesses.clear();
     catalog.training_sets.clear();
+    for source in &mut catalog.sources {
+        source.is_paused = true;
+        notes.push(
+            match at.is_some_and(|at| source.run().number > 1 && at.0 / 1_000_000 < source.run().requested_at_ms) {
+                true => format!(
+                    "the source {} is paused; it was reset later, so it would resume at that start",
+                    source.name
+                ),
+                false => format!("the source {} is paused", source.name),
+            },
+        );
+    }
     let was_live = |group: &FeatureGroup| match at {
         Some(at) => (group.created_at_ms..group.updated_at_ms).contains(&(at.0 / 1_000_000)),
         None => at_end.is_some_and(|catalog| catalog.groups_with_versions().any(|live| live.id == group.id)),

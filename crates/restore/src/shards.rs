@@ -7,12 +7,13 @@ use std::sync::Arc;
 use futures::{StreamExt, TryStreamExt, stream};
 use granary_backup::{ClusterClient, Erasures, ReplayPlan};
 use granary_catalog::CatalogView;
-use granary_online_store::{ExportedCell, ShardStore};
+use granary_online_store::{ExportedCell, ShardStore, merge_partition_states};
 use granary_proto::convert::{stream_to_wire, u128_from_wire};
 use granary_proto::internal::backup_leader_request::Call;
 use granary_proto::internal::shard_command::Command;
 use granary_proto::internal::{
-    GroupCells, OwnedSlots, RestoreEnd, RestorePiece, RestoredCell, SealSegment, ShardCommand, ShardControlState,
+    GroupCells, OwnedSlots, PartitionState, RestoreEnd, RestorePiece, RestoredCell, SealSegment, ShardCommand,
+    ShardControlState,
 };
 use granary_row::RowView;
 use granary_types::{Error, ErrorKind, EventTime, FeatureGroupId, FeatureGroupStatus, ShardId, StreamId, with_causes};
@@ -25,6 +26,7 @@ use crate::write_ids::WriteIds;
 
 /// The size of one Raft entry.
 const PIECE_BYTES: usize = 256 << 10;
+const PARTITIONS_PER_PIECE: usize = 16;
 const QUEUED_PIECES: usize = 4;
 const OPENINGS_IN_FLIGHT: usize = 4;
 
@@ -43,9 +45,17 @@ pub(crate) struct CopiedShard {
 #[derive(Debug, Default)]
 pub(crate) struct OldShards {
     count: usize,
-    parts: Vec<(BTreeSet<u32>, Vec<GroupCells>, WriteIds)>,
+    parts: Vec<OldShard>,
     last_stamp: u64,
     proof: Proof,
+}
+
+#[derive(Debug)]
+struct OldShard {
+    slots: BTreeSet<u32>,
+    groups: Vec<GroupCells>,
+    ids: WriteIds,
+    partitions: Vec<PartitionState>,
 }
 
 impl OldShards {
@@ -55,7 +65,8 @@ impl OldShards {
 
     pub(crate) fn add(&mut self, CopiedShard { control, proof, .. }: CopiedShard) {
         let slots = control.slots.into_iter().flat_map(|owned| owned.slots).collect();
-        self.parts.push((slots, control.group_cells, WriteIds::of_shard(&control.recent_writes, self.count)));
+        let ids = WriteIds::of_shard(&control.recent_writes, self.count);
+        self.parts.push(OldShard { slots, groups: control.group_cells, ids, partitions: control.partitions });
         self.last_stamp = self.last_stamp.max(control.last_stamp);
         self.proof.replayed.add(proof.replayed);
         self.proof.purged.add(proof.purged);
@@ -207,7 +218,7 @@ impl NewShards {
         let mut accounted = proof.restored;
         accounted.add(proof.purged);
         accounted.add(proof.left_out);
-        let mut old_slots: Vec<u32> = old.parts.iter().flat_map(|(slots, ..)| slots).copied().collect();
+        let mut old_slots: Vec<u32> = old.parts.iter().flat_map(|part| &part.slots).copied().collect();
         let mut new_slots: Vec<u32> =
             self.shards.keys().flat_map(|shard| self.slots_of(*shard)).flat_map(|it| it.slots).collect();
         old_slots.sort_unstable();
@@ -221,14 +232,21 @@ impl NewShards {
     }
 
     async fn open(&self, stream: StreamId, old: &OldShards, last_stamp: u64) -> Result<(), Error> {
-        let (slots, mut group_cells, mut ids) = (self.slots_of(stream.shard), Vec::new(), Vec::new());
-        for (old_slots, groups, old_ids) in &old.parts {
-            if slots.iter().flat_map(|owned| &owned.slots).any(|slot| old_slots.contains(slot)) {
-                group_cells.extend(groups.iter().filter(|group| self.is_restored(FeatureGroupId(group.feature_group))));
-                ids.push(old_ids);
-            }
+        let slots = self.slots_of(stream.shard);
+        let shares_slot =
+            |part: &&OldShard| slots.iter().flat_map(|owned| &owned.slots).any(|slot| part.slots.contains(slot));
+        let parts: Vec<_> = old.parts.iter().filter(shares_slot).collect();
+        let groups = parts.iter().flat_map(|part| &part.groups);
+        let group_cells =
+            groups.filter(|group| self.is_restored(FeatureGroupId(group.feature_group))).copied().collect();
+        let mut partitions =
+            merge_partition_states(&Vec::from_iter(parts.iter().map(|part| (&part.slots, &part.partitions[..]))));
+        partitions.retain(|partition| self.is_restored(FeatureGroupId(partition.source)));
+        for partitions in partitions.chunks(PARTITIONS_PER_PIECE) {
+            self.send(stream.shard, RestorePiece { partitions: partitions.to_vec(), ..RestorePiece::default() })
+                .await?;
         }
-        let ids = WriteIds::merged(&ids, self.shards.len());
+        let ids = WriteIds::merged(&Vec::from_iter(parts.iter().map(|part| &part.ids)), self.shards.len());
         for recent_writes in ids.to_wire(PIECE_BYTES) {
             self.send(stream.shard, RestorePiece { recent_writes, ..RestorePiece::default() }).await?;
         }

@@ -13,3 +13,4 @@ pub(crate) mod policies;
 mod quotas;
 mod reserved_tags;
 mod serving_logs;
+mod sources;

@@ -64,6 +64,7 @@ pub use settings::Settings;
 pub use write::outcome::{is_read_only, read_only_error};
 pub use write::put_records::PutRecordsCommand;
 pub use write::revert::{OnlineState, RevertTarget, RevertWrite};
+pub use write::source::SourceWrite;
 pub use write::stream::{IngestItem, IngestOutcome, IngestWrite};
 pub use write::update::UpdateCommand;
 pub use write::{DeleteCommand, PutCommand, WriteAck};

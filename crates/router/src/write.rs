@@ -9,6 +9,7 @@ pub(crate) mod key_order;
 pub(crate) mod outcome;
 pub(crate) mod put_records;
 pub(crate) mod revert;
+pub(crate) mod source;
 pub(crate) mod stream;
 pub(crate) mod update;
 pub(crate) mod validate;

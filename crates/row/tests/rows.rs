@@ -210,6 +210,7 @@ fn group(identifier: u16, event_time: u16, event_kind: FeatureType) -> FeatureGr
         schedule: None,
         view_version: None,
         serving_log: None,
+        rejected_messages: None,
         declared_retention_seconds: None,
         event_time: FeatureOrdinal(event_time),
         online: Some(OnlineConfig::default()),

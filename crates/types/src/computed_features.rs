@@ -34,8 +34,14 @@ impl FeatureGroup {
     /// to`.
     ///
     /// # Errors
-    /// `Invalid` if the group is a view or a serving log.
+    /// `Invalid` if the group is a view or a serving log, or has rejected messages.
     pub fn check_not_view(&self, what: &str) -> Result<(), Error> {
+        if let Some(rejected) = &self.rejected_messages {
+            let (name, source) = (&self.name, &rejected.source);
+            return Err(Error::invalid(format!(
+                "{name:?} cannot be {what}: it has the rejected messages of the source {source}"
+            )));
+        }
         if let Some(log) = &self.serving_log {
             let (name, service) = (&self.name, log.reference());
             return Err(Error::invalid(format!("{name:?} cannot be {what}: it is the serving log of {service}")));
@@ -119,18 +125,24 @@ impl FeatureGroup {
             || by_query.any(|it| feature.is_none_or(|wanted| it.features.contains(&wanted)))
     }
 
-    /// The groups whose values a scheduled view or a serving log has, also through other views. Empty for other groups.
+    /// The groups whose values a scheduled view, a serving log or a group of rejected messages has, also through other views.
+    /// Empty for other groups.
     pub fn inputs(&self) -> &[ViewInput] {
         match (&self.schedule, &self.serving_log) {
             (Some(view), _) => &view.inputs,
             (_, Some(log)) => &log.inputs,
-            (None, None) => &[],
+            (None, None) => self.rejected_messages.as_ref().map_or(&[], |it| std::slice::from_ref(&it.target)),
         }
     }
 
-    /// Whether the table may get the files of other programs. Only Granary writes to scheduled views and serving logs.
+    /// Whether the group is a serving log or has rejected messages, and so has no statement that defines it.
+    pub fn is_generated(&self) -> bool {
+        self.serving_log.is_some() || self.rejected_messages.is_some()
+    }
+
+    /// Whether the table may get the files of other programs. Only Granary writes to scheduled views and generated groups.
     pub fn takes_external_files(&self) -> bool {
-        self.offline.is_some() && self.schedule.is_none() && self.serving_log.is_none()
+        self.offline.is_some() && self.schedule.is_none() && !self.is_generated()
     }
 
     /// Whether this group is a window view of the group `source`.

@@ -192,6 +192,7 @@ mod tests {
             schedule: None,
             view_version: None,
             serving_log: None,
+            rejected_messages: None,
             declared_retention_seconds: None,
             event_time: FeatureOrdinal(1),
             online: None,

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use crate::computed::{ViewVersion, WindowView};
+use crate::rejected_messages::RejectedMessages;
 use crate::schedule::{PERIOD_END, ScheduledView};
 use crate::serving_log::ServingLog;
 use crate::{
@@ -423,6 +424,8 @@ pub struct FeatureGroup {
     pub view_version: Option<ViewVersion>,
     /// Set if the rows are the answers of a feature service. Only routers write to such a group.
     pub serving_log: Option<Arc<ServingLog>>,
+    /// Set if the records are the messages that a source has rejected.
+    pub rejected_messages: Option<Arc<RejectedMessages>>,
     /// The retention that a definition has set, where 0 is forever. A query service gives it to the table.
     pub declared_retention_seconds: Option<u64>,
     /// Set if the group has an online store, which keeps the latest values.

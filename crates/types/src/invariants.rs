@@ -45,11 +45,13 @@ pub enum Invariant {
     OwnClusterOnly,
     /// BK-1: no table is ahead of the backup.
     BackupBeforeTables,
+    /// SR-1: a shard takes at most one write for each offset of a source's partition.
+    OneWritePerOffset,
 }
 
 impl Invariant {
     /// All invariants, in the order of the table in `docs/internals/architecture.md`.
-    pub const ALL: [Self; 18] = [
+    pub const ALL: [Self; 19] = [
         Self::AcknowledgedIsDurable,
         Self::NothingSupersedesOnline,
         Self::OneEventPerWrite,
@@ -68,6 +70,7 @@ impl Invariant {
         Self::LinearizableRead,
         Self::OwnClusterOnly,
         Self::BackupBeforeTables,
+        Self::OneWritePerOffset,
     ];
 
     /// The id, such as `WR-1`.
@@ -91,6 +94,7 @@ impl Invariant {
             Self::LinearizableRead => "LIN-1",
             Self::OwnClusterOnly => "ID-1",
             Self::BackupBeforeTables => "BK-1",
+            Self::OneWritePerOffset => "SR-1",
         }
     }
 }

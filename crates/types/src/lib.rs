@@ -23,6 +23,7 @@ pub mod number;
 pub mod outage;
 pub mod packed;
 pub mod record;
+pub mod rejected_messages;
 pub mod scalar;
 pub mod schedule;
 pub mod serving_log;

@@ -251,7 +251,7 @@ class Throughput(_message.Message):
     def __init__(self, mode: _Optional[str] = ..., read_units: _Optional[int] = ..., write_units: _Optional[int] = ...) -> None: ...
 
 class FeatureGroup(_message.Message):
-    __slots__ = ("id", "name", "features", "record_identifier_feature", "event_time_feature", "online", "offline", "throughput", "role_arn", "description", "tags", "created_at_ms", "updated_at_ms", "schema_version", "status", "expectations", "expectations_set_at_ms", "key_features", "uses_write_time", "dropped_features", "view", "schedule", "view_version", "declared_retention_seconds", "serving_log")
+    __slots__ = ("id", "name", "features", "record_identifier_feature", "event_time_feature", "online", "offline", "throughput", "role_arn", "description", "tags", "created_at_ms", "updated_at_ms", "schema_version", "status", "expectations", "expectations_set_at_ms", "key_features", "uses_write_time", "dropped_features", "view", "schedule", "view_version", "declared_retention_seconds", "serving_log", "rejected_messages")
     class TagsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -284,6 +284,7 @@ class FeatureGroup(_message.Message):
     VIEW_VERSION_FIELD_NUMBER: _ClassVar[int]
     DECLARED_RETENTION_SECONDS_FIELD_NUMBER: _ClassVar[int]
     SERVING_LOG_FIELD_NUMBER: _ClassVar[int]
+    REJECTED_MESSAGES_FIELD_NUMBER: _ClassVar[int]
     id: int
     name: str
     features: _containers.RepeatedCompositeFieldContainer[Feature]
@@ -309,7 +310,18 @@ class FeatureGroup(_message.Message):
     view_version: ViewVersion
     declared_retention_seconds: int
     serving_log: ServingLog
-    def __init__(self, id: _Optional[int] = ..., name: _Optional[str] = ..., features: _Optional[_Iterable[_Union[Feature, _Mapping]]] = ..., record_identifier_feature: _Optional[str] = ..., event_time_feature: _Optional[str] = ..., online: _Optional[_Union[OnlineConfig, _Mapping]] = ..., offline: _Optional[_Union[OfflineConfig, _Mapping]] = ..., throughput: _Optional[_Union[Throughput, _Mapping]] = ..., role_arn: _Optional[str] = ..., description: _Optional[str] = ..., tags: _Optional[_Mapping[str, str]] = ..., created_at_ms: _Optional[int] = ..., updated_at_ms: _Optional[int] = ..., schema_version: _Optional[int] = ..., status: _Optional[_Union[FeatureGroupStatus, str]] = ..., expectations: _Optional[_Iterable[str]] = ..., expectations_set_at_ms: _Optional[int] = ..., key_features: _Optional[_Iterable[str]] = ..., uses_write_time: bool = ..., dropped_features: _Optional[_Iterable[_Union[DroppedFeature, _Mapping]]] = ..., view: _Optional[_Union[WindowView, _Mapping]] = ..., schedule: _Optional[_Union[ScheduledView, _Mapping]] = ..., view_version: _Optional[_Union[ViewVersion, _Mapping]] = ..., declared_retention_seconds: _Optional[int] = ..., serving_log: _Optional[_Union[ServingLog, _Mapping]] = ...) -> None: ...
+    rejected_messages: RejectedMessages
+    def __init__(self, id: _Optional[int] = ..., name: _Optional[str] = ..., features: _Optional[_Iterable[_Union[Feature, _Mapping]]] = ..., record_identifier_feature: _Optional[str] = ..., event_time_feature: _Optional[str] = ..., online: _Optional[_Union[OnlineConfig, _Mapping]] = ..., offline: _Optional[_Union[OfflineConfig, _Mapping]] = ..., throughput: _Optional[_Union[Throughput, _Mapping]] = ..., role_arn: _Optional[str] = ..., description: _Optional[str] = ..., tags: _Optional[_Mapping[str, str]] = ..., created_at_ms: _Optional[int] = ..., updated_at_ms: _Optional[int] = ..., schema_version: _Optional[int] = ..., status: _Optional[_Union[FeatureGroupStatus, str]] = ..., expectations: _Optional[_Iterable[str]] = ..., expectations_set_at_ms: _Optional[int] = ..., key_features: _Optional[_Iterable[str]] = ..., uses_write_time: bool = ..., dropped_features: _Optional[_Iterable[_Union[DroppedFeature, _Mapping]]] = ..., view: _Optional[_Union[WindowView, _Mapping]] = ..., schedule: _Optional[_Union[ScheduledView, _Mapping]] = ..., view_version: _Optional[_Union[ViewVersion, _Mapping]] = ..., declared_retention_seconds: _Optional[int] = ..., serving_log: _Optional[_Union[ServingLog, _Mapping]] = ..., rejected_messages: _Optional[_Union[RejectedMessages, _Mapping]] = ...) -> None: ...
+
+class RejectedMessages(_message.Message):
+    __slots__ = ("source", "connection", "target")
+    SOURCE_FIELD_NUMBER: _ClassVar[int]
+    CONNECTION_FIELD_NUMBER: _ClassVar[int]
+    TARGET_FIELD_NUMBER: _ClassVar[int]
+    source: str
+    connection: str
+    target: ViewInput
+    def __init__(self, source: _Optional[str] = ..., connection: _Optional[str] = ..., target: _Optional[_Union[ViewInput, _Mapping]] = ...) -> None: ...
 
 class ServingLog(_message.Message):
     __slots__ = ("feature_service", "version", "version_created_at_ms", "selections", "request_inputs", "computed_features", "inputs")
@@ -726,12 +738,14 @@ class DefineRequest(_message.Message):
     def __init__(self, sql: _Optional[str] = ...) -> None: ...
 
 class DefineResponse(_message.Message):
-    __slots__ = ("feature_views", "feature_services")
+    __slots__ = ("feature_views", "feature_services", "sources")
     FEATURE_VIEWS_FIELD_NUMBER: _ClassVar[int]
     FEATURE_SERVICES_FIELD_NUMBER: _ClassVar[int]
+    SOURCES_FIELD_NUMBER: _ClassVar[int]
     feature_views: _containers.RepeatedCompositeFieldContainer[FeatureGroup]
     feature_services: _containers.RepeatedCompositeFieldContainer[FeatureService]
-    def __init__(self, feature_views: _Optional[_Iterable[_Union[FeatureGroup, _Mapping]]] = ..., feature_services: _Optional[_Iterable[_Union[FeatureService, _Mapping]]] = ...) -> None: ...
+    sources: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, feature_views: _Optional[_Iterable[_Union[FeatureGroup, _Mapping]]] = ..., feature_services: _Optional[_Iterable[_Union[FeatureService, _Mapping]]] = ..., sources: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class GetFeatureViewStatusRequest(_message.Message):
     __slots__ = ("name",)

@@ -84,6 +84,11 @@ GRPC = {
     "ListViewRuns": ("DescribeFeatureGroup", {"name": "wages"}),
     "Backfill": ("WriteHistory", {"name": "wages", "from_s": 20_000 * DAY, "to_s": 20_006 * DAY}),
     "WaitForViews": (IDENTITY, {}),
+    "ListSources": ("ListFeatureGroups", {}),
+    "DescribeSource": ("DescribeFeatureGroup", {"name": "staff_in"}),
+    **dict.fromkeys(["PauseSource", "ResumeSource", "ReplaySource"], ("PutRecord", {"name": "staff_in"})),
+    "ResetSource": ("PutRecord", {"name": "staff_in", "start": "end"}),
+    "DeleteSource": ("PutRecord", {"name": "staff_in"}),
     "PutRecord": ("PutRecord", PUT),
     "GetRecord": ("GetRecord", KEY),
     "BatchGetRecord": ("BatchGetRecord", {"keys": [{**GROUP, "record_identifiers": ["1"]}]}),
@@ -127,7 +132,7 @@ GRPC = {
         """Heartbeat Propose ReadCatalogVersion Assign AppendEntries CoalescedHeartbeat Vote PreVote TransferLeader
         VerifyLeader ProbeLeader InstallSnapshot SnapshotProgress FetchSnapshot ReportLogProgress Write Read ReadShards
         List ReadIndex ReadSegments ReadEvents Acknowledge StateDigests Scrub BatchCommands Erase RemoveTraces
-        ReadServedSample ForgetServedSample ReportWarehouse ReportProcess Views/Call Shard/Load
+        ChangeSource ReadServedSample ForgetServedSample ReportWarehouse ReportProcess Views/Call Shard/Load
         Backup/Poll ReadLog ReadBase CallLeader ReportUsage UsageLedger/GetUsage ReadDailyUsage""".split(), (PEER, {})),
 }
 
@@ -163,7 +168,7 @@ ROUTES = {
 }
 
 # For each kind of port: the gRPC methods and paths that it serves.
-ROUTER = r"\.(Access|Quotas|FeatureStore|ServingService)/|^/(livez|readyz|metrics|health|get-online|write-to|push)"
+ROUTER = r"\.(Access|Quotas|Sources|FeatureStore|ServingService)/|^/(livez|readyz|metrics|health|get-online|write-to|push)"
 QUERY = r"\.(Query|Jobs|FlightService)/|^/-/"
 SERVES = {
     "router": ROUTER,
@@ -281,6 +286,7 @@ def populate(cluster):
     view = "CREATE FEATURE VIEW cities AS SELECT city, max(salary) OVER last ('1h') AS top FROM users GROUP BY city"
     admin.call("Define", sql=view)
     admin.call("Define", sql="CREATE FEATURE VIEW wages EVERY '7d' AS SELECT city, max(salary) AS top FROM staff GROUP BY city")
+    admin.call("Define", sql="CREATE SOURCE staff_in INTO staff FROM KAFKA (connection 'prod', topic 'staff', format 'json')")
     admin.call("PutPolicy", name="others", text='permit (principal in Role::"others", action, resource);')
     # Otherwise no query would get as far as its tables. test_query_sharing.py has the callers without this action.
     admin.call("PutPolicy", name="queries", text='permit (principal, action == Action::"RunQuery", resource);')
@@ -311,7 +317,7 @@ def unchanged(cluster):
     admin, node = (cluster.router.client(cluster.admin, port) for port in (cluster.router.port, cluster.internal))
 
     def state():
-        lists = [admin.call(method) for method in ("ListFeatureGroups", "ListFeatureServices", "ListPolicies")]
+        lists = [admin.call(method) for method in ("ListFeatureGroups", "ListFeatureServices", "ListPolicies", "ListSources")]
         lists += [{**key, "last_used_at_ms": None} for key in admin.call("ListAccessKeys")["keys"]]
         # The compactor maintains the groups' own files, their statistics and the backup at any time.
         # It also copies the catalog, which records the first use of a key. The query service stores the usage of earlier tests.

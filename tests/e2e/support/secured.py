@@ -302,7 +302,7 @@ class Process(servers.Process):
         self.cluster, self.roots = cluster, None
         self.config, self.stdout = self.directory / "granary.toml", self.directory / "stdout"
         self.settings["node.data_dir"] = self.data_dir
-        if role != "compactor":
+        if role not in ("compactor", "consumer"):
             self.settings[f"{'router' if role == 'dev' else role}.listen"] = self.address
         if role not in ("dev", "router"):
             self.settings["metrics.listen"] = f"127.0.0.1:{self.probes}"

@@ -101,7 +101,7 @@ class Process:
         flags = set_flags(self.settings)
         if self.role in ("dev", "node"):
             flags.append(f"--data-dir={self.data_dir}")
-        if self.role != "compactor":
+        if self.role not in ("compactor", "consumer"):
             flags.append(f"--listen={self.address}")
         if self.role not in ("dev", "router"):
             flags.append(f"--metrics=127.0.0.1:{self.probes}")

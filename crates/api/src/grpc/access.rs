@@ -122,6 +122,7 @@ pub fn explain_decision(
         kind if name.is_empty() => return Err(Error::invalid(format!("{action} needs a resource: type={kind:?}"))),
         ResourceType::FeatureGroup => catalog.group(name).map_or(Resource::group_named(name), Resource::Group),
         ResourceType::FeatureService => Resource::Service(name),
+        ResourceType::Connection => Resource::Connection(name),
         ResourceType::AwsResource => Resource::Aws(name),
         ResourceType::Feature => {
             return Err(Error::invalid(

@@ -396,6 +396,13 @@ impl Shard for Node {
         Err(Status::unimplemented("only jobs load"))
     }
 
+    async fn change_source(
+        &self,
+        _: Request<internal::ShardSourceRequest>,
+    ) -> Result<Response<internal::ShardSourceResponse>, Status> {
+        Err(Status::unimplemented("only consumers change sources"))
+    }
+
     async fn write(
         &self,
         request: Request<internal::ShardWriteRequest>,

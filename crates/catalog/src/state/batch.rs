@@ -84,6 +84,8 @@ pub(super) fn changes_definitions(command: &Command) -> bool {
         | Command::CreateFeatureService(_)
         | Command::UpdateFeatureService(_)
         | Command::DeleteFeatureService(_)
+        | Command::DefineSource(_)
+        | Command::DeleteSource(_)
         | Command::Define(_) => true,
         Command::RegisterNode(_)
         | Command::CreateShards(_)
@@ -104,6 +106,7 @@ pub(super) fn changes_definitions(command: &Command) -> bool {
         | Command::ExpireKey(_)
         | Command::RecordKeyUses(_)
         | Command::MarkViewReady(_)
+        | Command::ChangeSource(_)
         | Command::Batch(_) => false,
     }
 }

@@ -200,6 +200,7 @@ impl CatalogState {
     pub(super) fn check_not_in_use(&self, group: &FeatureGroup, feature: Option<&Feature>) -> Result<(), Error> {
         self.check_no_view_reads(group, feature)?;
         self.check_not_logging(group)?;
+        self.check_no_source_writes(group, feature)?;
         let selects = |selection: &ServiceSelection| {
             selection.group == group.id && feature.is_none_or(|feature| selection.features.contains(&feature.ordinal))
         };

@@ -68,6 +68,7 @@ impl CatalogState {
             uses: wire.key_uses.clone(),
         });
         state.load_services(&wire.feature_services)?;
+        state.load_sources(&wire.sources)?;
         state.policies = Arc::new(Policies::new(wire.policies_version, wire.policies.iter().cloned()));
         state.warehouse = (!wire.warehouse.is_empty()).then(|| WarehouseEntry {
             location: wire.warehouse.clone(),
@@ -138,6 +139,7 @@ impl CatalogView {
             next_replica: self.next_ids.replica,
             next_feature_group: self.next_ids.feature_group,
             feature_services: self.services().map(|service| service.to_wire()).collect(),
+            sources: self.sources().map(|source| (**source).clone()).collect(),
             key_revocations: self.key_states.revocations.clone(),
             key_expiries: self.key_states.expiries.clone(),
             key_uses: self.key_states.uses.clone(),

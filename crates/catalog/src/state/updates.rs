@@ -32,8 +32,10 @@ impl CatalogState {
         }
         let request = command.request.as_ref().ok_or_else(|| Error::invalid("an update needs a feature group"))?;
         let mut group = FeatureGroup::clone(self.live_group(&request.name)?);
-        if group.schedule.is_none() || !matches!(request.change, Some(Change::Expectations(_) | Change::Online(_))) {
-            group.check_not_view("updated")?;
+        match request.change {
+            Some(Change::Expectations(_) | Change::Online(_)) if group.schedule.is_some() => {}
+            Some(Change::Online(_)) if group.rejected_messages.is_some() => {}
+            _ => group.check_not_view("updated")?,
         }
         match &request.change {
             None => return Err(Error::invalid("an update must change features, the online store or the throughput")),

@@ -534,6 +534,7 @@ pub(crate) fn group(id: u32, name: &str, version: u32) -> FeatureGroup {
         schedule: None,
         view_version: None,
         serving_log: None,
+        rejected_messages: None,
         declared_retention_seconds: None,
         event_time: FeatureOrdinal(1),
         online: None,

@@ -28,10 +28,11 @@ use super::purge::PurgeArgs;
 use super::put::{PutArgs, UpdateRecordArgs};
 use super::quota::QuotaCommand;
 use super::restore::RestoreArgs;
-use super::role_args::{CompactorArgs, DemoArgs, DevArgs, NodeArgs, QueryArgs, RouterArgs};
+use super::role_args::{CompactorArgs, ConsumerArgs, DemoArgs, DevArgs, NodeArgs, QueryArgs, RouterArgs};
 use super::scan::{ListRecordsArgs, ScanArgs};
 use super::search::SearchArgs;
 use super::show_config::ConfigArgs;
+use super::source::SourceCommand;
 use super::sql::SqlArgs;
 use super::status::StatusArgs;
 use super::tail::TailArgs;
@@ -86,6 +87,8 @@ pub(crate) enum Command {
     Compactor(CompactorArgs),
     /// Run a query service, which answers SQL and point-in-time joins over the offline store
     Query(QueryArgs),
+    /// Run a consumer, which writes the messages of Kafka's topics to feature groups
+    Consumer(ConsumerArgs),
     /// Run the Kubernetes controller of the Helm chart, which adds, drains and restarts nodes
     Controller {
         /// Name of the nodes' StatefulSet and of its disruption budget, in the namespace of this pod
@@ -111,7 +114,7 @@ The exit code is 10 if the store differs from the files.")]
     Plan(PlanArgs),
     /// Make the store as the SQL files of a directory describe it: all changes or none
     Apply(ApplyArgs),
-    /// Write the groups, views and services of the store as SQL files, into a directory that has none
+    /// Write the groups, views, services and sources of the store as SQL files, into a directory that has none
     Export(DirectoryArgs),
     /// Translate the definitions of another feature store to SQL files
     #[command(subcommand)]
@@ -121,7 +124,7 @@ The exit code is 10 if the store differs from the files.")]
     /// Create, describe, list, change and delete feature groups
     #[command(subcommand)]
     FeatureGroup(FeatureGroupCommand),
-    /// Create feature groups, views and services from single SQL statements
+    /// Create feature groups, views, services and sources from single SQL statements
     Define(DefineArgs),
     /// Manage feature views: aggregates over recent events, and queries that run on a schedule
     #[command(subcommand)]
@@ -141,6 +144,9 @@ The exit code is 10 if the store differs from the files.")]
     Ingest(IngestArgs),
     /// Write the rows of files directly into the offline store, all or none
     Load(LoadArgs),
+    /// List, pause, resume, reset and delete the sources that read from Kafka, and replay their rejected messages
+    #[command(subcommand)]
+    Source(SourceCommand),
     /// Get the latest values of a record
     Get(GetArgs),
     /// Get many records, of one or several feature groups
@@ -220,6 +226,7 @@ impl Command {
             | Self::FeatureService(FeatureServiceCommand::List { .. })
             | Self::FeatureView(FeatureViewCommand::List | FeatureViewCommand::Runs(_))
             | Self::Quota(QuotaCommand::List | QuotaCommand::Usage)
+            | Self::Source(SourceCommand::List)
             | Self::Job(JobCommand::List { .. })
             | Self::Access(AccessCommand::List) => true,
             _ => false,

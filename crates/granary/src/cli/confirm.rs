@@ -8,6 +8,7 @@ use super::feature_view::FeatureViewCommand;
 use super::offline::{OfflineCommand, retention_text};
 use super::question;
 use super::quota::QuotaCommand;
+use super::source::SourceCommand;
 use super::training_set::args::SavedCommand;
 use crate::output::counted;
 
@@ -50,6 +51,12 @@ fn deletion(command: &Command) -> Option<String> {
             0 => format!("delete all versions of the feature service {}", service.name),
             version => format!("delete version {version} of the feature service {}", service.name),
         },
+        Command::Source(SourceCommand::Delete(source)) => {
+            format!("delete the source {} with its rejected messages", source.name)
+        }
+        Command::Source(SourceCommand::Reset { source, start }) => {
+            format!("make the source {} forget what it has read, and start at {start}", source.name)
+        }
         Command::TrainingSet(args) => {
             let Some(SavedCommand::Delete { name }) = &args.saved else { return None };
             format!("delete the saved training set {name} with its labels")

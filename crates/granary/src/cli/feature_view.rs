@@ -88,12 +88,16 @@ pub(super) async fn define(context: &Context, args: DefineArgs) -> anyhow::Resul
     let lines = lines.chain(services.clone().map(|it| {
         format!("feature service {}@{}: {}", it.name, it.version, feature_service::ordered_features(it).join(", "))
     }));
-    let text = lines.collect::<Vec<_>>().join("\n");
+    let sources = defined.sources.iter().map(|name| format!("source {name}: see `granary source describe {name}`"));
+    let text = lines.chain(sources).collect::<Vec<_>>().join("\n");
     // The response names no groups.
     let text = if text.is_empty() { "the feature groups are defined".to_owned() } else { text };
     let (views, services): (Vec<_>, Vec<_>) =
         (views.map(to_json).collect(), services.map(feature_service::to_json).collect());
-    context.output.write_result(|| text, || json!({ "feature_views": views, "feature_services": services }))
+    context.output.write_result(
+        || text,
+        || json!({ "feature_views": views, "feature_services": services, "sources": defined.sources }),
+    )
 }
 
 /// Waits for the newest version of each view, unless that version is ready.

@@ -16,14 +16,14 @@ const GROUPS: [(&str, &[&str]); 8] = [
         "Define features",
         &["feature-group", "define", "feature-view", "backfill", "feature-service", "search", "lineage"],
     ),
-    ("Write", &["put", "update", "ingest", "load", "delete", "purge"]),
+    ("Write", &["put", "update", "ingest", "load", "source", "delete", "purge"]),
     ("Read the latest values", &["get", "batch-get", "get-features", "list-records", "scan"]),
     ("Read the history", &["sql", "training-set", "tail"]),
     (
         "Operate a cluster",
         &["status", "cluster", "backup", "restore", "offline", "job", "access", "quota", "config", "bench"],
     ),
-    ("Run a server", &["node", "router", "compactor", "query", "controller"]),
+    ("Run a server", &["node", "router", "compactor", "query", "consumer", "controller"]),
 ];
 
 /// The definition of the command line, with its help in groups.

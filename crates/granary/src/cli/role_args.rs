@@ -111,6 +111,18 @@ pub(crate) struct QueryArgs {
     pub(crate) metrics: MetricsArgs,
 }
 
+#[derive(Debug, Args)]
+#[command(after_help = "Example:\n  granary consumer --seeds 127.0.0.1:7461 --connections kafka.toml")]
+pub(crate) struct ConsumerArgs {
+    /// TOML file with the Kafka clusters that sources can name
+    #[arg(long, value_name = "FILE")]
+    pub(crate) connections: Option<String>,
+    #[command(flatten)]
+    pub(crate) seeds: SeedArgs,
+    #[command(flatten)]
+    pub(crate) metrics: MetricsArgs,
+}
+
 /// The cluster to join.
 #[derive(Debug, Args)]
 pub(crate) struct SeedArgs {

@@ -64,6 +64,11 @@ fn role_flags(command: &Command, sources: &mut Sources) {
             sources.flag("--object-store", "object_store.url", args.objects.object_store.as_ref());
             sources.flag("--metrics", "metrics.listen", args.metrics.metrics.as_ref());
         }
+        Command::Consumer(args) => {
+            sources.flag("--connections", "kafka.connections", args.connections.as_ref());
+            sources.flag("--seeds", "cluster.seeds", args.seeds.seeds.as_ref());
+            sources.flag("--metrics", "metrics.listen", args.metrics.metrics.as_ref());
+        }
         Command::Compactor(args) => {
             sources.flag("--seeds", "cluster.seeds", args.seeds.seeds.as_ref());
             sources.flag("--object-store", "object_store.url", args.objects.object_store.as_ref());

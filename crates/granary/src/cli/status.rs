@@ -119,10 +119,16 @@ fn text(state: &ClusterState) -> String {
         count => format!(", {count} replicas being moved (see `granary cluster moves`)"),
     };
     let live = catalog.feature_groups.iter().filter(|group| group.status() == CREATED).count();
+    let sources: Vec<_> = state.sources().iter().map(super::source::row).collect();
+    let sources = if sources.is_empty() {
+        String::new()
+    } else {
+        format!("\n{}", output::table(&super::source::COLUMNS, &sources))
+    };
     let keys = state.wrapping_keys().into_iter();
     let keys: String = keys.map(|(key, users)| format!("wrapping key {key}: {}\n", users.join(", "))).collect();
     format!(
-        "{}cluster {}, {live} feature groups{moving}\n{keys}\n{}\n{}",
+        "{}cluster {}, {live} feature groups{moving}\n{keys}\n{}\n{}{sources}",
         problems_text(state),
         hex::encode(&catalog.cluster),
         output::table(&["node", "address", "state"], &node_rows),
@@ -193,12 +199,13 @@ fn to_json(state: &ClusterState) -> serde_json::Value {
             "nodes": shard.replicas.iter().map(|replica| replica.node).collect::<Vec<_>>(),
         })).collect::<Vec<_>>(),
         "nodes": nodes.iter().map(node).collect::<Vec<_>>(),
-        "processes": state.processes.iter().map(|it| {
+        "processes": state.processes.iter().filter(|it| it.role != crate::roles::SOURCE_REPORTS).map(|it| {
             json!({ "role": it.role, "name": it.name, "uptime_ms": it.uptime_ms })
         }).collect::<Vec<_>>(),
         "warehouses": state.warehouses().into_iter().map(|(location, problem)| {
             json!({ "location": location, "is_owned": problem.is_empty() })
         }).collect::<Vec<_>>(),
+        "sources": state.sources().iter().map(super::source::to_json).collect::<Vec<_>>(),
         "wrapping_keys": state.wrapping_keys(),
         "failing_offline_tables": state.failing_tables(),
         "backup_age_ms": state.backup().map(|report| report.age_ms),

@@ -3,6 +3,7 @@
 mod encryption;
 mod requests;
 mod routers;
+mod sources;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -89,6 +90,7 @@ impl ClusterState {
         problems.extend(self.missing_role_problems());
         problems.extend(self.silent_router_problem());
         problems.extend(self.offline_problems());
+        problems.extend(self.source_problems());
         problems.extend(self.machine_problems());
         problems.extend(self.router_machine_problem());
         problems.extend(self.encryption_problem());

@@ -289,6 +289,16 @@ keys! {
             "Whether a node with a key starts on a data directory that is not encrypted, and leaves it so.",
     }
 
+    /// The consumer, which reads the topics of sources.
+    kafka: Kafka {
+        connections: Option<PathBuf> = None =>
+            "TOML file with the Kafka clusters that sources can name, as in docs/guides/kafka.md. It is read again every ten \
+             seconds. `granary consumer` needs it, and with it `granary dev` runs a consumer too.",
+        query_service: String = "127.0.0.1:7462".to_owned() =>
+            "Address (host:port) of a query service, which a replay asks whether a message would replace a later write. \
+             `granary dev` asks itself.",
+    }
+
     /// The Athena API.
     athena: Athena {
         output_location: Option<String> = None =>
@@ -401,7 +411,7 @@ keys! {
     /// Metrics and probes of the roles that have no public API.
     metrics: Metrics {
         listen: String = "127.0.0.1:7463".to_owned() =>
-            "Address (host:port) of /metrics, /livez and /readyz of node, compactor and query service. The router \
+            "Address (host:port) of /metrics, /livez and /readyz of node, compactor, consumer and query service. The router \
              serves them on its own port.",
     }
 }

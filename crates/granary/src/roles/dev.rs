@@ -37,7 +37,7 @@ use super::security::{Port, Security};
 use super::service_settings::{ServiceSettings, query_runtime};
 use super::shutdown::StopSignals;
 use super::store_health::StoreHealth;
-use super::{console, follow_catalog, http};
+use super::{console, follow_catalog, http, kafka};
 use crate::config::Config;
 use crate::telemetry;
 
@@ -221,6 +221,10 @@ impl Cluster {
         let settings = granary_router::Settings { memory: MemoryUse::default(), ..parts.router() };
         let router = granary_router::Router::new(runtime.clone(), catalog.clone(), settings, &registry);
         security.reporter.add_router(&router);
+        let own_port = api.address.to_string();
+        let start_consumer =
+            |file| kafka::start_consumer((file, &own_port), router.clone(), catalog.clone(), &security, &registry);
+        let consumer = config.kafka.connections.as_deref().map(start_consumer).transpose()?;
         let guarded = GuardedRouter::new(router.clone());
         let jobs = granary_jobs::Context {
             wrapping_keys: parts.wrapping_keys(),
@@ -257,7 +261,7 @@ impl Cluster {
             .into_service()
             .await?;
         let port = serve(&runtime, api, service);
-        let tasks = vec![compactor, port];
+        let tasks = [compactor, port].into_iter().chain(consumer).collect();
         Ok(Self {
             endpoint,
             is_open: security.access.allows_anonymous(),

@@ -195,16 +195,32 @@ impl Reporter {
 
     /// Reports to the nodes of `catalog` until the process stops.
     pub(super) fn start(&self, role: &str, runtime: &Runtime, catalog: watch::Receiver<Arc<CatalogView>>) {
+        self.start_with_interval(role, INTERVAL, runtime, catalog);
+    }
+
+    pub(super) fn start_with_interval(
+        &self,
+        role: &str,
+        interval: Duration,
+        runtime: &Runtime,
+        catalog: watch::Receiver<Arc<CatalogView>>,
+    ) {
         let empty = ProcessReport {
             id: runtime.random_id() as u64,
             role: role.to_owned(),
             name: hostname(),
             ..Default::default()
         };
-        runtime.spawn_until_shutdown("reporter", self.clone().run(empty, runtime.clone(), catalog));
+        runtime.spawn_until_shutdown("reporter", self.clone().run(empty, interval, runtime.clone(), catalog));
     }
 
-    async fn run(self, empty: ProcessReport, runtime: Runtime, mut catalog: watch::Receiver<Arc<CatalogView>>) {
+    async fn run(
+        self,
+        empty: ProcessReport,
+        interval: Duration,
+        runtime: Runtime,
+        mut catalog: watch::Receiver<Arc<CatalogView>>,
+    ) {
         let channels = ChannelPool::new(&runtime, granary_transport::Settings::default(), own_cluster(&catalog));
         let began = runtime.instant();
         while catalog.wait_for(|view| !view.nodes().is_empty()).await.is_ok() {
@@ -221,7 +237,7 @@ impl Reporter {
                 !is_received
             });
             self.has_announced_stop.send_replace(report.is_stopping);
-            let next_at = sent_at + if is_received { INTERVAL } else { RETRY_INTERVAL };
+            let next_at = sent_at + if is_received { interval } else { RETRY_INTERVAL };
             tokio::time::timeout_at(next_at, self.report_now.notified()).await.ok();
         }
     }

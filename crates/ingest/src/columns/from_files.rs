@@ -113,6 +113,24 @@ fn without_zero_fraction(text: &str) -> &str {
     }
 }
 
+/// Converts one value for a feature; `None` for no value, which NaN is too. Times without a zone are in `zone`.
+///
+/// # Errors
+/// `Invalid` for a float as a text key, and those of [`LocalZone`].
+pub fn convert_value(
+    group: &FeatureGroup,
+    feature: &Feature,
+    value: RawValue,
+    zone: LocalZone,
+) -> Result<Option<RawValue>, Error> {
+    match value {
+        RawValue::Text(text) => value_of(group, feature, text, zone),
+        RawValue::List(texts) => list_of(feature, texts, zone).map(Some),
+        value if is_nan(&value) => Ok(None),
+        value => check_identifier_type(group, feature, &value).map(|()| Some(value)),
+    }
+}
+
 /// The values of one feature, by row. `None` for a row without one.
 pub type FeatureValues<'a> = (&'a Feature, Vec<Option<RawValue>>);
 
@@ -130,12 +148,7 @@ pub fn values_of<'a>(
         let feature = feature_of(&feature)?;
         let cells = Cells::new(values).expect("the lengths are those of the Arrow column");
         let given = (0..batch.num_rows()).map(|row| present.get(row).then(|| cells.get(row).map_text(str::to_owned)));
-        let values = given.map(|value| match value {
-            Some(RawValue::Text(text)) => value_of(group, feature, text, zone),
-            Some(RawValue::List(texts)) => list_of(feature, texts, zone).map(Some),
-            Some(value) if !is_nan(&value) => check_identifier_type(group, feature, &value).map(|()| Some(value)),
-            _ => Ok(None),
-        });
+        let values = given.map(|value| value.map_or(Ok(None), |value| convert_value(group, feature, value, zone)));
         Ok((feature, values.collect::<Result<_, Error>>()?))
     };
     let columns = put_columns(&with_instants(group, batch, zone)?, group)?;

@@ -142,17 +142,21 @@ pub fn parse_json_record(json: &[u8]) -> Result<Vec<(String, Option<RawValue>)>,
     if let Some((twice, _)) = members.iter().find(|(name, _)| !names.insert(name)) {
         return Err(Error::invalid(format!("{twice:?} occurs twice")));
     }
-    let convert = |(name, json): (String, &Json)| {
-        let value = match json.get() {
-            "null" => return Ok((name, None)),
-            nested if is_nested(nested) => Some(nested.into()),
-            list if list.starts_with('[') => parse_json_list(list).map(RawValue::List),
-            scalar => scalar_text(scalar).map(RawValue::Text),
-        };
-        let refusal = || Error::invalid(format!("{name:?} cannot take {:.SHOWN_LEN_MAX$}", json.get()));
-        value.ok_or_else(refusal).map(|value| (name, Some(value)))
+    members.into_iter().map(|(name, json)| parse_json_value(&name, json.get()).map(|value| (name, value))).collect()
+}
+
+/// Converts the valid JSON of the member `name` as [`parse_json_record`] does.
+///
+/// # Errors
+/// `Invalid` for a list of scalars that also has something else, such as null.
+pub fn parse_json_value(name: &str, json: &str) -> Result<Option<RawValue>, Error> {
+    let value = match json {
+        "null" => return Ok(None),
+        nested if is_nested(nested) => Some(nested.into()),
+        list if list.starts_with('[') => parse_json_list(list).map(RawValue::List),
+        scalar => scalar_text(scalar).map(RawValue::Text),
     };
-    members.into_iter().map(convert).collect()
+    value.map(Some).ok_or_else(|| Error::invalid(format!("{name:?} cannot take {json:.SHOWN_LEN_MAX$}")))
 }
 
 fn is_nested(json: &str) -> bool {

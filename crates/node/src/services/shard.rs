@@ -10,20 +10,23 @@ use futures::{FutureExt, StreamExt};
 use granary_consensus::PeerPool;
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::convert::status_of;
+use granary_proto::internal::shard_command::Command;
 use granary_proto::internal::shard_server::{Shard, ShardServer};
 use granary_proto::internal::{
-    self, read_index_response, shard_list_response, shard_load_response, shard_read_response, shard_write_response,
+    self, read_index_response, shard_list_response, shard_load_response, shard_read_response, shard_source_response,
+    shard_write_response,
 };
 use granary_runtime::Runtime;
 use granary_transport::{ClusterCheck, Services, methods};
 use granary_types::{Error, NodeId, ShardId};
+use prost::Message;
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tonic::{Request, Response, Status};
 
 use super::{no_replica, not_leader, read_index_at};
 use crate::Metrics;
-use crate::replica::error::ReplicaError;
+use crate::replica::error::{ReplicaError, propose_error};
 use crate::replica::merge_updates::{check_from_router, is_update};
 use crate::replica::registry::Replicas;
 use crate::replica::write_queue::EntryTimes;
@@ -278,6 +281,26 @@ impl Shard for ShardService {
             Err(ReplicaError::Failed(error)) => return Err(status_of(&error)),
         };
         Ok(Response::new(internal::ShardLoadResponse { result: Some(result) }))
+    }
+
+    async fn change_source(
+        &self,
+        request: Request<internal::ShardSourceRequest>,
+    ) -> Result<Response<internal::ShardSourceResponse>, Status> {
+        let internal::ShardSourceRequest { shard, command } = request.into_inner();
+        let command = internal::ShardCommand { command: Some(Command::Source(command.unwrap_or_default())) };
+        let result =
+            match self.replica(shard)?.group().propose(command.encode_to_vec().into()).await.map_err(propose_error) {
+                Ok(applied) => {
+                    let reply = internal::ShardReply::decode(applied.reply).unwrap_or_default().source;
+                    shard_source_response::Result::Reply(
+                        reply.ok_or_else(|| Status::internal("the command has no reply"))?,
+                    )
+                }
+                Err(ReplicaError::NotLeader(leader)) => shard_source_response::Result::NotLeader(not_leader(leader)),
+                Err(ReplicaError::Failed(error)) => return Err(status_of(&error)),
+            };
+        Ok(Response::new(internal::ShardSourceResponse { result: Some(result) }))
     }
 
     async fn read(

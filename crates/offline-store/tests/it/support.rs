@@ -35,6 +35,7 @@ pub(crate) fn group_of(version: u32, features: &[(&str, FeatureType, bool)]) -> 
         schedule: None,
         view_version: None,
         serving_log: None,
+        rejected_messages: None,
         declared_retention_seconds: None,
         event_time: FeatureOrdinal(1),
         online: None,

@@ -17,6 +17,7 @@ use crate::Error;
 use crate::state_machine::apply_views::ApplyViews;
 use crate::state_machine::control::Control;
 use crate::state_machine::dedup::{DedupWindow, KnownId};
+use crate::state_machine::sources::Admission;
 use crate::storage::cell::{self, StoredCell};
 use crate::storage::rows::{LOOKUP_BATCH_KEYS, Rows};
 use crate::ttl::is_expired;
@@ -52,6 +53,7 @@ impl Apply<'_> {
             Some(Command::ForgetDeadCells(forget)) => self.forget_dead_cells(&forget)?,
             Some(Command::Restore(piece)) => self.restore(piece)?,
             Some(Command::SetReadOnly(value)) => self.control.is_read_only = value,
+            Some(Command::Source(command)) => reply.source = Some(self.source(&command)),
             Some(Command::View(command)) => {
                 reply.view =
                     Some(ApplyViews { control: self.control, rows: self.rows, index: self.index }.command(command)?);
@@ -107,7 +109,12 @@ impl Apply<'_> {
         budget: u64,
     ) -> Result<WriteOutcome, Error> {
         let write = convert::write_from_wire(message.clone()).map_err(|error| self.entry_error(error.to_string()))?;
-        match self.control.recent.look_up(write.idempotency) {
+        match message.source.map(|it| self.control.sources.admit(&it, write.slot)) {
+            Some(Admission::Taken) => return Ok(outcome(Status::Duplicate, 0, 0)),
+            Some(Admission::Fenced) => return Ok(outcome(Status::Fenced, 0, 0)),
+            Some(Admission::New) | None => {}
+        }
+        match self.control.recent.look_up(write.idempotency).filter(|_| message.source.is_none()) {
             Some(KnownId::Retry(stamp)) => {
                 return Ok(outcome(Status::Duplicate, 0, stamp.0).with_newer(self.newer_than(&write, &key)?));
             }
@@ -154,10 +161,7 @@ impl Apply<'_> {
         if matches!(status, Status::StaleHardDelete | Status::BeforeWatermark) {
             return Ok(outcome(status, 0, 0).with_newer(newer));
         }
-        // An expiry is never retried, and millions of them must not displace the ids of other writes.
-        if !matches!(write.kind, WriteKind::Expiry { .. }) {
-            self.control.recent.insert(write.idempotency, stamp, self.window);
-        }
+        self.remember(&write, message.source, stamp);
         // The marker of a revert adds no value to the history.
         if !write.targets.online && message.reverted_stamp.is_none() {
             self.control.groups.add_one_store_write(write.group, Version { event_time: write.event_time, stamp });
@@ -167,6 +171,30 @@ impl Apply<'_> {
             self.control.change_log.append(stamp, event_of(message));
         }
         Ok(outcome(status, 0, stamp.0).with_newer(newer))
+    }
+
+    /// Remembers an accepted write, so that its retries are recognised.
+    fn remember(&mut self, write: &Write, source: Option<wire::SourceOffset>, stamp: WriteStamp) {
+        match source {
+            Some(message) => {
+                let is_new = self.control.sources.take(&message);
+                check(Invariant::OneWritePerOffset, is_new, || {
+                    format!("{message:?} is taken again at index {}", self.index)
+                });
+            }
+            // An expiry is never retried, and millions of them must not displace the ids of other writes.
+            None if matches!(write.kind, WriteKind::Expiry { .. }) => {}
+            None => self.control.recent.insert(write.idempotency, stamp, self.window),
+        }
+    }
+
+    fn source(&mut self, command: &wire::SourceCommand) -> wire::SourceReply {
+        let refusal = match () {
+            () if self.control.is_read_only || self.control.slots.count() == 0 => wire::source_reply::Status::ReadOnly,
+            () if self.control.deleted_groups.contains(command.source) => wire::source_reply::Status::Fenced,
+            () => return self.control.sources.apply(command),
+        };
+        wire::SourceReply { status: refusal.into(), ..Default::default() }
     }
 
     /// Why a write is refused that the leader has based on the record's cell.
@@ -284,9 +312,10 @@ impl Apply<'_> {
 
     /// Records the deleted groups, and removes the next cells of those that have some.
     fn free_deleted_groups(&mut self, free: &wire::FreeDeletedGroups) -> Result<(), Error> {
-        let Control { deleted_groups, change_log, slots, last_stamp, views, .. } = &mut *self.control;
+        let Control { deleted_groups, change_log, slots, last_stamp, views, sources, .. } = &mut *self.control;
         for group in &free.feature_groups {
             views.close(*group);
+            sources.remove(*group);
             if deleted_groups.insert(*group) && change_log.last_trimmed(*group).is_some() {
                 deleted_groups.freed_at = self.index;
             }
@@ -400,6 +429,7 @@ fn event_of(write: wire::Write) -> wire::Write {
         idempotency_key: Bytes::new(),
         content_hash: 0,
         history_check: None,
+        source: None,
         ..write
     }
 }

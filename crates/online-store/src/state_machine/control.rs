@@ -14,6 +14,7 @@ use crate::state_machine::dedup::{DedupSnapshot, RecentWrites};
 use crate::state_machine::deleted_groups::DeletedGroups;
 use crate::state_machine::group_cells::CellsByGroup;
 use crate::state_machine::slots::Slots;
+use crate::state_machine::sources::Sources;
 use crate::state_machine::views::Views;
 use crate::storage::cell::{self, StoredCell};
 use crate::storage::rows::Rows;
@@ -36,6 +37,7 @@ pub(crate) struct Control {
     pub(crate) is_read_only: bool,
     pub(crate) deleted_groups: DeletedGroups,
     pub(crate) views: Views,
+    pub(crate) sources: Sources,
     pub(crate) groups: CellsByGroup,
     /// The hash of the rows.
     pub(crate) hash: StateHash,
@@ -80,6 +82,7 @@ impl Control {
             is_read_only: self.is_read_only,
             deleted_groups: self.deleted_groups.clone(),
             views: self.views.clone(),
+            sources: self.sources.clone(),
             groups: self.groups.clone(),
         }
     }
@@ -105,6 +108,7 @@ impl Control {
             is_read_only: state.is_read_only,
             deleted_groups: DeletedGroups::from_wire(state.deleted_groups.unwrap_or_default()),
             views: Views::from_wire(state.views.unwrap_or_default(), state.outbox).ok_or_else(|| wrong("views"))?,
+            sources: Sources::from_wire(state.partitions),
             groups: CellsByGroup::from_wire(state.group_cells),
             hash,
         })
@@ -124,6 +128,7 @@ pub(crate) struct ControlSnapshot {
     is_read_only: bool,
     deleted_groups: DeletedGroups,
     views: Views,
+    sources: Sources,
     groups: CellsByGroup,
 }
 
@@ -144,6 +149,7 @@ impl ControlSnapshot {
             is_read_only: self.is_read_only,
             deleted_groups: self.deleted_groups.to_wire(),
             views: self.views.to_wire(),
+            partitions: self.sources.to_wire(),
             group_cells: self.groups.iter().copied().collect(),
             ..Default::default()
         };

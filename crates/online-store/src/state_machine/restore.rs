@@ -42,6 +42,7 @@ impl Apply<'_> {
             control.put_cell(self.rows, Bytes::copy_from_slice(key), None, &StoredCell::decode(key, cell)?);
         }
         control.recent.extend_from_wire(piece.recent_writes, self.window);
+        control.sources.extend(piece.partitions);
         let Some(end) = piece.end else { return Ok(()) };
         let (stream, slots) =
             stream_and_slots(&end).map_err(|error| Error::Entry { index: self.index, detail: error.message })?;

@@ -29,6 +29,7 @@ fn pieces_of(store: &ShardStore) -> Vec<RestorePiece> {
         cells_before: pieces.len() as u64,
         cells: Vec::new(),
         recent_writes: control.recent_writes,
+        partitions: control.partitions,
         end: Some(end),
     });
     pieces

@@ -10,6 +10,7 @@ use granary_types::{
 };
 
 use super::computed::{view_from_wire, view_to_wire};
+use super::rejected_messages::{rejected_from_wire, rejected_to_wire};
 use super::schedule::{schedule_from_wire, schedule_to_wire, view_version_of, view_version_to_wire};
 use super::serving_log::{serving_log_from_wire, serving_log_to_wire};
 use crate::v1 as wire;
@@ -69,6 +70,7 @@ pub fn feature_group_to_wire(group: &FeatureGroup) -> wire::FeatureGroup {
         schedule: group.schedule.as_deref().map(schedule_to_wire),
         view_version: group.view_version.map(view_version_to_wire),
         serving_log: group.serving_log.as_deref().map(serving_log_to_wire).map(Box::new),
+        rejected_messages: group.rejected_messages.as_deref().map(rejected_to_wire).map(Box::new),
         declared_retention_seconds: group.declared_retention_seconds,
         online: group.online.as_ref().map(online_to_wire),
         offline: group.offline.as_ref().map(offline_to_wire),
@@ -131,6 +133,7 @@ pub fn feature_group_from_wire(group: &wire::FeatureGroup) -> Result<FeatureGrou
         schedule: group.schedule.as_ref().map(schedule_from_wire).transpose()?.map(Arc::new),
         view_version: view_version_of(group),
         serving_log: group.serving_log.as_deref().map(serving_log_from_wire).transpose()?.map(Arc::new),
+        rejected_messages: group.rejected_messages.as_deref().map(rejected_from_wire).transpose()?.map(Arc::new),
         declared_retention_seconds: group.declared_retention_seconds,
         online: group.online.as_ref().map(online_from_wire).transpose()?,
         offline: group.offline.as_ref().map(offline_from_wire),

@@ -24,10 +24,15 @@ pub(super) fn export(planner: &Planner, store: &Store<'_>) -> Result<ExportDefin
     };
     for group in store.catalog.groups().filter_map(|group| store.catalog.versions_of(&group.name).pop()) {
         match group.view_sql() {
-            _ if group.serving_log.is_some() => {}
+            _ if group.is_generated() => {}
             _ if !store.access.may_describe(Named::Group(&group.name))? => {}
             Some(sql) => add("views", &group.name, view_statement(store, group, sql)?),
             None => add("groups", &group.name, group_statement(store, group)),
+        }
+    }
+    for source in store.catalog.sources() {
+        if store.access.may_describe(Named::Group(&source.definition().feature_group))? {
+            add("sources", &source.name, source.definition().sql.clone());
         }
     }
     let is_newest = is_newest_version(planner, store)?;

@@ -26,13 +26,13 @@ pub(super) struct Options {
     pub(super) is_without_offline: bool,
     pub(super) offline: v1::OfflineConfig,
     pub(super) keep_versions: Option<usize>,
+    pub(super) max_rejected: Option<u32>,
 }
 
 impl Options {
-    /// Parses a list with the options of all statements, and with those in `own`.
-    pub(super) fn parse(list: Phrase<'_>, own: &[&str]) -> Result<Self, Error> {
-        let (mut options, mut seen, known) =
-            (Self::default(), Vec::new(), [&["description", OWNER, "tags"], own].concat());
+    /// Parses a list that may have the `known` options.
+    pub(super) fn parse(list: Phrase<'_>, known: &[&str]) -> Result<Self, Error> {
+        let (mut options, mut seen) = (Self::default(), Vec::new());
         for item in list.items() {
             let mut value = item;
             let name = value.name()?.to_lowercase();
@@ -73,6 +73,10 @@ impl Options {
             "table_format" => one_of(value, ["Default", "Glue", "Iceberg"].map(|it| (it, it)))?
                 .clone_into(&mut self.offline.table_format),
             "granularity" => self.offline.set_granularity(one_of(value, GRANULARITIES)?),
+            "max_rejected" => {
+                let count = value.sql().parse().ok().filter(|count| *count <= v1::SourceDefinition::RECENT_MESSAGES);
+                self.max_rejected = Some(count.ok_or_else(|| value.error("expected a number from 0 to 1000"))?);
+            }
             "keep_versions" => {
                 let count = value.sql().parse().ok().filter(|count| *count > 0);
                 self.keep_versions = Some(count.ok_or_else(|| value.error("expected a number from 1 on"))?);

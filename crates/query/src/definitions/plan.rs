@@ -1,19 +1,20 @@
 //! Compares statements with the catalog, and makes the commands that remove the differences.
 //!
 //! Each command is rehearsed on a copy of the catalog. So the catalog's own rules refuse a plan, at the place of the
-//! statement, and a later statement finds what an earlier one has created. `groups`, `views` and `services` handle one
-//! kind each, `properties` what can change without a new version, and `prune` what the files do not have.
+//! statement, and a later statement finds what an earlier one has created. `groups`, `views`, `services` and `sources`
+//! handle one kind each, `properties` what can change without a new version, and `prune` what the files do not have.
 
 mod groups;
 mod properties;
 mod prune;
 mod rehearsal;
 mod services;
+mod sources;
 mod views;
 
 use std::collections::{BTreeSet, HashMap, HashSet};
 
-use granary_expressions::{Plan, Scope, Store};
+use granary_expressions::{Named, Plan, Scope, Store};
 use granary_proto::v1::DefinitionFile;
 use granary_types::Error;
 use granary_types::computed::without_version;
@@ -42,23 +43,38 @@ pub(super) fn plan(
     let (statements, mut rehearsal) = (parse_all(&texts)?, Rehearsal::new(planner, store, scope)?);
     if scope == Scope::Statements {
         // Before anything is planned, because planning evaluates constants.
-        statements.iter().try_for_each(|it| store.access.check_create(it.kind.named(&it.name), &it.options.tags))?;
+        statements.iter().try_for_each(|statement| check_create(store, statement))?;
     }
     for statement in in_order(&rehearsal, &statements)? {
         match statement.kind {
             Kind::Group => rehearsal.define_group(statement)?,
             Kind::View => rehearsal.define_view(statement)?,
             Kind::Service => rehearsal.define_service(statement)?,
+            Kind::Source => rehearsal.define_source(statement)?,
         }
     }
     if scope != Scope::Statements {
         rehearsal.prune(&statements)?;
     }
-    statements.iter().try_for_each(|statement| rehearsal.check_retention(statement))?;
+    statements
+        .iter()
+        .filter(|it| it.kind != Kind::Source)
+        .try_for_each(|statement| rehearsal.check_retention(statement))?;
     let mut plan = rehearsal.finish()?;
     plan.summary.differs = plan.summary.changes.iter().any(|change| change.action != KEEP || change.version == 0);
     plan.summary.id = id_of(store, &statements, scope, &plan);
     Ok(plan)
+}
+
+fn check_create(store: &Store<'_>, statement: &Statement<'_>) -> Result<(), Error> {
+    let tags = &statement.options.tags;
+    match statement.kind {
+        Kind::Source => {
+            store.access.check_create(Named::Connection(&super::source::parse_options(statement)?.connection), tags)
+        }
+        Kind::Service => store.access.check_create(Named::Service(&statement.name), tags),
+        Kind::Group | Kind::View => store.access.check_create(Named::Group(&statement.name), tags),
+    }
 }
 
 fn check_length(files: &[DefinitionFile], memory_limit_bytes: u64) -> Result<(), Error> {
@@ -98,7 +114,8 @@ fn parse_all<'a>(texts: &'a [Text<'a>]) -> Result<Vec<Statement<'a>>, Error> {
     let (statements, mut seen) =
         (phrases.into_iter().map(Statement::parse).collect::<Result<Vec<_>, _>>()?, HashMap::new());
     for Statement { kind, name, named, .. } in &statements {
-        if let Some(first) = seen.insert((*kind == Kind::Service, name.to_lowercase()), named) {
+        // Groups and views share their names.
+        if let Some(first) = seen.insert((Kind::View.max(*kind), name.to_lowercase()), named) {
             return Err(named.error(format!("{name:?} is defined twice, also at {}", first.place())));
         }
     }

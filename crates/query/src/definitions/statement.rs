@@ -1,19 +1,19 @@
 //! What all statements share: `CREATE [OR REPLACE] FEATURE kind name [(list)] clauses [AS body]`.
 
-use granary_expressions::Named;
 use granary_types::feature_group::{check_feature_name, check_name};
 use granary_types::feature_type::parse_type_name;
 use granary_types::{Error, Feature, FeatureOrdinal, FeatureType};
 
-use super::options::{Options, add_entries};
+use super::options::{OWNER, Options, add_entries};
 use super::text::Phrase;
 
 /// What a statement defines.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub(super) enum Kind {
     Group,
     View,
     Service,
+    Source,
 }
 
 /// A statement whose list and body are not checked yet.
@@ -24,7 +24,7 @@ pub(super) struct Statement<'a> {
     /// Where the name is.
     pub(super) named: Phrase<'a>,
     pub(super) replaces: bool,
-    /// The features of a group, the comments of a view, or the request inputs of a service. May be empty.
+    /// The features of a group, the comments of a view, the request inputs of a service, or the fields of a source. May be empty.
     pub(super) list: Phrase<'a>,
     /// Each keyword with its value, which is without parentheses.
     clauses: Vec<(&'static str, Phrase<'a>)>,
@@ -48,11 +48,8 @@ impl Kind {
             Self::Group => "feature group",
             Self::View => "feature view",
             Self::Service => "feature service",
+            Self::Source => "source",
         }
-    }
-
-    pub(super) fn named(self, name: &str) -> Named<'_> {
-        if self == Self::Service { Named::Service(name) } else { Named::Group(name) }
     }
 }
 
@@ -61,9 +58,10 @@ impl<'a> Statement<'a> {
         let mut rest = whole;
         rest.expect("CREATE")?;
         let replaces = rest.eat("OR REPLACE");
-        let kind = [Kind::Group, Kind::View, Kind::Service].into_iter().find(|kind| rest.eat(kind.noun()));
-        let kind = kind.ok_or_else(|| rest.error("expected FEATURE GROUP, FEATURE VIEW or FEATURE SERVICE"))?;
-        if let (_, Some(next)) = rest.split_once("CREATE FEATURE") {
+        let kind =
+            [Kind::Group, Kind::View, Kind::Service, Kind::Source].into_iter().find(|kind| rest.eat(kind.noun()));
+        let kind = kind.ok_or_else(|| rest.error("expected FEATURE GROUP, FEATURE VIEW, FEATURE SERVICE or SOURCE"))?;
+        if let Some(next) = ["CREATE FEATURE", "CREATE SOURCE"].iter().find_map(|words| rest.split_once(words).1) {
             return Err(next.error("expected a semicolon before this statement"));
         }
         let (named, name) = (rest, rest.name()?);
@@ -95,13 +93,15 @@ impl<'a> Statement<'a> {
                 &["ttl", "retention", "online", "offline", "granularity", "location", "table_format", "kms_key"]
             }
             Kind::Service => &["keep_versions"],
+            Kind::Source => &["max_rejected"],
             Kind::View if self.is_scheduled() => &["ttl", "retention"],
             Kind::View => match self.clauses.iter().find(|(keyword, _)| *keyword != "WITH") {
                 Some((keyword, value)) => return Err(value.error(format!("only a view with EVERY has {keyword}"))),
                 None => &[],
             },
         };
-        self.clause("WITH").map_or_else(|| Ok(Options::default()), |list| Options::parse(list, own))
+        let common: &[_] = if self.kind == Kind::Source { &["description"] } else { &["description", OWNER, "tags"] };
+        self.clause("WITH").map_or_else(|| Ok(Options::default()), |list| Options::parse(list, &[common, own].concat()))
     }
 
     /// The entries of the list, and what is inside a final `KEY (...)`.
@@ -122,7 +122,7 @@ impl<'a> Statement<'a> {
                 rest.expect_end(match self.kind {
                     Kind::Group => "a comma, KEY, EVENT TIME, COMMENT or PARAMETERS",
                     Kind::View => "a comma, COMMENT or PARAMETERS",
-                    Kind::Service => "a comma",
+                    Kind::Service | Kind::Source => "a comma",
                 })?;
             }
         }
@@ -131,12 +131,16 @@ impl<'a> Statement<'a> {
 
     fn take_declaration(&self, rest: &mut Phrase<'a>) -> Result<Declaration<'a>, Error> {
         let (place, mut feature) = (*rest, Feature::new(FeatureOrdinal(0), rest.name()?, FeatureType::String));
+        while self.kind == Kind::Source && rest.eat(".") {
+            feature.name += &format!(".{}", rest.name()?);
+        }
         if self.kind != Kind::View {
             take_type(&mut feature, rest)?;
         }
         let (mut is_key, mut is_event_time) = (false, false);
         loop {
             match self.kind {
+                Kind::Source => return Ok(Declaration { place, feature, is_key, is_event_time }),
                 Kind::Service => break,
                 Kind::Group if rest.eat("KEY") => is_key = true,
                 Kind::Group if rest.eat("EVENT TIME") => is_event_time = true,
@@ -158,17 +162,25 @@ fn take_clauses<'a>(kind: Kind, rest: &mut Phrase<'a>) -> Result<Vec<(&'static s
         Kind::Group => vec!["WITH", "EXPECT"],
         Kind::View => vec!["EVERY", "DELAY", "SINCE", "KEY", "WITH", "EXPECT"],
         Kind::Service => vec!["WITH"],
+        Kind::Source => vec!["INTO", "FROM KAFKA", "WITH"],
     };
     let mut clauses = Vec::new();
     while let Some(index) = unused.iter().position(|keyword| rest.eat(keyword)) {
         let keyword = unused.remove(index);
         clauses.push((
             keyword,
-            if matches!(keyword, "KEY" | "WITH" | "EXPECT") { rest.parenthesized()? } else { rest.token() },
+            if matches!(keyword, "KEY" | "WITH" | "EXPECT" | "FROM KAFKA") {
+                rest.parenthesized()?
+            } else {
+                rest.token()
+            },
         ));
     }
-    let (is_complete, ending) =
-        if kind == Kind::Group { (rest.is_empty(), "a semicolon") } else { (rest.eat("AS"), "AS SELECT") };
+    let (is_complete, ending) = match kind {
+        Kind::Group => (rest.is_empty(), "a semicolon"),
+        Kind::View | Kind::Service => (rest.eat("AS"), "AS SELECT"),
+        Kind::Source => (rest.is_empty() || rest.eat("AS") && !rest.is_empty(), "a semicolon or AS SELECT"),
+    };
     unused.insert(0, ending);
     if is_complete { Ok(clauses) } else { Err(rest.error(format!("expected {}", unused.join(" or ")))) }
 }

@@ -105,7 +105,8 @@ fn statement(sql: &str, variables: &[Variable]) -> Result<Statement> {
         let is_named = |it: &&Variable| {
             parts.iter().rev().zip([&it.name, &it.table]).all(|(part, name)| part.value.eq_ignore_ascii_case(name))
         };
-        variables.iter().find(is_named).map(column_name)
+        // In a source, `id` is not the field `card.id`.
+        variables.iter().filter(is_named).min_by_key(|it| !it.table.is_empty()).map(column_name)
     });
     let mut query = parse_query("SELECT 1 FROM input")?;
     let SetExpr::Select(select) = &mut *query.body else { unreachable!("the query is a SELECT") };

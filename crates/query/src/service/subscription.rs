@@ -312,7 +312,7 @@ impl Selection {
 }
 
 fn check_has_events(group: &FeatureGroup) -> Result<(), ApiError> {
-    if group.serving_log.is_none() {
+    if !group.is_generated() {
         group.check_not_view("subscribed to")?;
     }
     if group.offline.is_none() {

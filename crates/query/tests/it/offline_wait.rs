@@ -70,6 +70,13 @@ impl Shard for Service {
         Err(Status::unimplemented("only jobs load"))
     }
 
+    async fn change_source(
+        &self,
+        _: Request<internal::ShardSourceRequest>,
+    ) -> Result<Response<internal::ShardSourceResponse>, Status> {
+        Err(Status::unimplemented("only consumers change sources"))
+    }
+
     async fn read(
         &self,
         request: Request<internal::ShardReadRequest>,

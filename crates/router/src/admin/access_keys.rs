@@ -1,7 +1,7 @@
 //! Lists access keys, revokes them, and sets their expiries. The key file has the keys, and the catalog their states.
 
 use granary_auth::{AccessControl, AccessKey, Action, Resource};
-use granary_catalog::{KEY_STATES_VERSION, KeyStates, fetch_reports};
+use granary_catalog::{KEY_STATES_VERSION, KeyStates};
 use granary_proto::internal::KeyTime;
 use granary_proto::internal::meta_command::Command;
 use granary_proto::v1::AccessKeyDescription;
@@ -18,11 +18,8 @@ impl Router {
     /// `Unavailable` if the meta group does not respond.
     pub async fn list_access_keys(&self, access: &AccessControl) -> Result<Vec<AccessKeyDescription>, Error> {
         self.caller.authorize(Action::ListAccessKeys, Resource::Cluster)?;
-        let view = self.context.view();
-        let nodes: Vec<_> =
-            view.nodes().iter().filter_map(|node| self.context.replicas.channel(&node.address).ok()).collect();
         // The reports come first, because a use leaves them once the catalog has it.
-        let reports = fetch_reports(nodes).await?;
+        let reports = self.process_reports().await?;
         self.sync_catalog(None).await?;
         let mut states = KeyStates::clone(&self.context.view().key_states);
         for report in reports {

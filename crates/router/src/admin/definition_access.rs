@@ -10,12 +10,13 @@ use granary_expressions::{Access, Named};
 use granary_proto::convert::feature_group_from_wire;
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::{self, MetaCommand};
+use granary_proto::v1::SourceDefinition;
 use granary_types::computed::without_version;
 use granary_types::{Error, ErrorKind, FeatureGroup, FeatureOrdinal};
 use serde_json::{Value, json};
 
 use crate::Router;
-use crate::admin::indirect_access;
+use crate::admin::{indirect_access, sources};
 
 type Tags = BTreeMap<String, String>;
 
@@ -31,6 +32,7 @@ impl CallerAccess<'_> {
     fn resource<'a>(&'a self, named: Named<'a>, new_tags: Option<&'a Tags>) -> Resource<'a> {
         match named {
             Named::Service(name) => Resource::Service(name),
+            Named::Connection(name) => Resource::Connection(name),
             Named::Group(name) => match (self.catalog.group(without_version(name)), new_tags) {
                 (Some(group), _) => Resource::Group(group),
                 (None, Some(tags)) => Resource::NewGroup(without_version(name), tags),
@@ -44,6 +46,7 @@ fn describe_action(named: Named<'_>) -> Action {
     match named {
         Named::Group(_) => Action::DescribeFeatureGroup,
         Named::Service(_) => Action::DescribeFeatureService,
+        Named::Connection(_) => Action::UseConnection,
     }
 }
 
@@ -57,8 +60,11 @@ impl Access for CallerAccess<'_> {
     }
 
     fn check_create(&self, named: Named<'_>, tags: &Tags) -> Result<(), Error> {
-        let action =
-            if let Named::Group(_) = named { Action::CreateFeatureGroup } else { Action::CreateFeatureService };
+        let action = match named {
+            Named::Group(_) => Action::CreateFeatureGroup,
+            Named::Service(_) => Action::CreateFeatureService,
+            Named::Connection(_) => Action::UseConnection,
+        };
         self.caller.authorize(action, self.resource(named, Some(tags)))
     }
 }
@@ -94,7 +100,7 @@ impl Router {
 
 impl<'a> BatchAccess<'a> {
     fn resource<'b>(&'b self, named: Named<'b>) -> Resource<'b> {
-        let (Named::Group(name) | Named::Service(name)) = named;
+        let (Named::Group(name) | Named::Service(name) | Named::Connection(name)) = named;
         self.access.resource(named, self.new_groups.get(without_version(name)))
     }
 
@@ -166,8 +172,26 @@ impl<'a> BatchAccess<'a> {
                 ));
             }
             Command::Define(define) => self.add_definitions(define)?,
+            Command::DefineSource(it) => {
+                let definition = it.definition.as_ref().ok_or_else(|| Error::invalid("a source needs a definition"))?;
+                self.add_source(definition, json!({ "source": it.name, "sql": definition.sql }))?;
+            }
+            Command::DeleteSource(it) => {
+                let definition = self.access.catalog.source(&it.name)?.definition();
+                self.add_source(definition, json!({ "source": it.name, "delete": true }))?;
+            }
             _ => return Err(Error::new(ErrorKind::Internal, "a plan has a command whose permission is not known")),
         }
+        Ok(())
+    }
+
+    fn add_source(&mut self, definition: &'a SourceDefinition, details: Value) -> Result<(), Error> {
+        sources::authorize_writes(
+            self.access.caller,
+            definition,
+            self.resource(Named::Group(&definition.feature_group)),
+        )?;
+        self.changes.push((Action::UseConnection, Named::Connection(&definition.connection), details));
         Ok(())
     }
 

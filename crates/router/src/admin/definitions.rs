@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use granary_auth::{Action, Resource};
-use granary_catalog::{COMPUTED_FEATURES_VERSION, CatalogView};
+use granary_catalog::{COMPUTED_FEATURES_VERSION, CatalogView, SOURCES_VERSION};
 use granary_expressions::{Engine, Plan, Scope, Store};
 use granary_proto::convert::feature_group_to_wire;
 use granary_proto::internal::meta_command::Command;
@@ -37,7 +37,7 @@ impl Router {
         let (files, mut attempts) = (vec![v1::DefinitionFile { path: String::new(), sql }], 1..PLAN_ATTEMPTS_MAX);
         let (runtime, mut backoff) =
             (&self.context.runtime, Backoff::new(Duration::from_millis(10), Duration::from_secs(1)));
-        let Plan { views, services, .. } = loop {
+        let Plan { views, services, sources, .. } = loop {
             let (catalog, mut plan) = self.plan(files.clone(), Scope::Statements).await?;
             match self.propose_batch(&catalog, std::mem::take(&mut plan.commands)).await {
                 Err(error) if error.kind == ErrorKind::Conflict && attempts.next().is_some() => {
@@ -53,6 +53,7 @@ impl Router {
             Ok(v1::DefineResponse {
                 feature_views: views.collect::<Result<_, Error>>()?,
                 feature_services: services.collect::<Result<_, _>>()?,
+                sources: sources.clone(),
             })
         })
         .await
@@ -107,6 +108,9 @@ impl Router {
     async fn plan(&self, files: Vec<v1::DefinitionFile>, scope: Scope) -> Result<(Arc<CatalogView>, Plan), Error> {
         let bytes = files.iter().map(|file| file.sql.len()).sum();
         let (catalog, plan) = self.with_engine(bytes, move |engine, store| engine.plan(store, &files, scope)).await?;
+        if !plan.sources.is_empty() {
+            catalog.membership().check_version(SOURCES_VERSION, "sources")?;
+        }
         reserved_tags::check_all(&plan.commands, self.context.runtime.now_micros())?;
         Ok((catalog, plan))
     }

@@ -141,7 +141,7 @@ impl Router {
         let deadline = self.context.deadline(command.timeout);
         let features = command.features.as_deref().unwrap_or_default();
         let resolve = |group: Arc<FeatureGroup>, hidden| {
-            if group.schedule.is_none() {
+            if group.schedule.is_none() && group.rejected_messages.is_none() {
                 group.check_not_view("listed, except with SQL")?;
             }
             if command.features.is_some() {

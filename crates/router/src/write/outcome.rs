@@ -13,6 +13,8 @@ use crate::batching::write_batcher::AppliedWrites;
 /// The reason of an attempt in which the shard did not own the slot at the epoch in the request.
 pub(crate) const WRONG_SHARD: &str = "wrong_shard";
 
+/// The reason of a put that a forgotten version of its record may outrank.
+pub(super) const BEFORE_WATERMARK: &str = "before_watermark";
 const READ_ONLY: &str =
     "the cluster is read-only: it is frozen by `granary cluster freeze`, or a restore is running or has replaced it";
 
@@ -113,7 +115,7 @@ fn write_result(
                  forgotten such records up to its watermark{}: use a later event time, or write to the offline store only",
                 named()
             );
-            return Err(AttemptError::permanent("before_watermark", Error::invalid(message)));
+            return Err(AttemptError::permanent(BEFORE_WATERMARK, Error::invalid(message)));
         }
         Status::NoRecord => {
             let message = "the record does not exist, is deleted or has expired";
@@ -134,6 +136,10 @@ fn write_result(
         Status::WriteIdReused => {
             let message = "the write id was already used for another write to this record: give each write its own id";
             return Err(AttemptError::permanent("write_id_reused", Error::invalid(message)));
+        }
+        Status::Fenced => {
+            let error = Error::new(ErrorKind::Conflict, "another consumer has claimed the partition");
+            return Err(AttemptError::permanent("fenced", error));
         }
         Status::GroupDeleted => {
             let error = Error::new(ErrorKind::NotFound, "the feature group was deleted");

@@ -43,7 +43,10 @@ impl Router {
     /// `Invalid` for values that do not fit the group; `Forbidden` unless the caller may write every feature.
     pub(crate) fn validate_delete(&self, group: &Arc<FeatureGroup>, command: DeleteCommand) -> Result<Write, Error> {
         self.caller.authorize_removal(group)?;
-        let targets = resolve_targets(group, command.targets)?;
+        let targets = match group.rejected_messages {
+            Some(_) => enabled_targets(group, command.targets)?,
+            None => resolve_targets(group, command.targets)?,
+        };
         let identifier = group.parse_identifier(command.identifier)?;
         let time_text = match command.event_time.is_empty() && group.uses_write_time {
             true => EventTime::MIN.text(FeatureType::Timestamp),
@@ -133,6 +136,10 @@ impl Router {
 /// The stores that a write goes to: the requested ones, or all that the group has.
 pub(crate) fn resolve_targets(group: &FeatureGroup, requested: Option<Targets>) -> Result<Targets, Error> {
     group.check_not_view("written to")?;
+    enabled_targets(group, requested)
+}
+
+fn enabled_targets(group: &FeatureGroup, requested: Option<Targets>) -> Result<Targets, Error> {
     let enabled = Targets { online: group.online.is_some(), offline: group.offline.is_some() };
     let Some(requested) = requested else { return Ok(enabled) };
     for (is_requested, is_enabled, store) in

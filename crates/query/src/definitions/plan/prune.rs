@@ -2,10 +2,10 @@
 
 use std::sync::Arc;
 
-use granary_catalog::{FeatureService, ServiceVersion};
+use granary_catalog::{FeatureService, ServiceVersion, writes_to};
 use granary_expressions::Named;
 use granary_proto::internal::meta_command::Command;
-use granary_proto::internal::{DeleteGroup, DeleteService};
+use granary_proto::internal::{DeleteGroup, DeleteService, DeleteSource};
 use granary_proto::v1;
 use granary_proto::v1::update_feature_group_request::Change;
 use granary_types::{Error, FeatureGroup, FeatureOrdinal};
@@ -29,8 +29,9 @@ impl Rehearsal<'_> {
                 None => {}
             }
         }
-        // A reader is always newer than its inputs. No file describes a serving log.
-        let mut groups: Vec<_> = catalog.groups_with_versions().filter(|it| it.serving_log.is_none()).collect();
+        self.prune_sources(statements)?;
+        // A reader is always newer than its inputs.
+        let mut groups: Vec<_> = catalog.groups_with_versions().filter(|it| !it.is_generated()).collect();
         groups.sort_unstable_by_key(|group| std::cmp::Reverse(group.id));
         for group in groups {
             match self.defined.get(&group.name.to_lowercase()) {
@@ -54,6 +55,19 @@ impl Rehearsal<'_> {
             }
         }
         statements.iter().filter(|it| it.kind == Kind::Group).try_for_each(|statement| self.prune_features(statement))
+    }
+
+    fn prune_sources(&mut self, statements: &[Statement<'_>]) -> Result<(), Error> {
+        for source in self.store.catalog.sources() {
+            let is_in_files = statements.iter().any(|it| it.kind == Kind::Source && it.name == source.name);
+            if !is_in_files && self.store.access.may_describe(Named::Group(&source.definition().feature_group))? {
+                let command =
+                    Command::DeleteSource(DeleteSource { name: source.name.clone(), now_ms: self.store.now_ms });
+                let readers = self.readers(&Vec::from_iter(self.store.catalog.group(&source.rejected_group)), None)?;
+                self.drop_or_keep((Kind::Source, &source.name, 0), NOT_IN_FILES, readers.map_or(Ok(command), Err))?;
+            }
+        }
+        Ok(())
     }
 
     /// `before` is the service without the changes of this plan.
@@ -146,7 +160,7 @@ impl Rehearsal<'_> {
         if kept.is_empty() { Ok(()) } else { self.note(statement, KEEP, with_details(kept)) }
     }
 
-    /// Names the views and the versions of services that read some groups, or one `feature` of them; `None` if none does.
+    /// Names the views, the versions of services and the sources that need some groups, or one `feature` of them; `None` if none does.
     fn readers(&self, groups: &[&Arc<FeatureGroup>], feature: Option<FeatureOrdinal>) -> Result<Option<String>, Error> {
         let views = self.state.live_groups().filter(|view| groups.iter().any(|group| view.reads(group.id, feature)));
         let mut readers: Vec<_> = views.map(|view| (Named::Group(&view.name), view.reference())).collect();
@@ -159,6 +173,13 @@ impl Rehearsal<'_> {
                 (Named::Service(&service.name), format!("version {} of the service {}", it.version, service.name))
             };
             readers.extend(service.versions.iter().filter(reads).map(named));
+        }
+        for source in self.state.sources() {
+            let is_written = |group: &&Arc<FeatureGroup>| {
+                group.id.0 != source.id && writes_to(source, group, feature.and_then(|it| group.schema.by_ordinal(it)))
+            };
+            let named = Named::Group(&source.definition().feature_group);
+            readers.extend(groups.iter().any(is_written).then(|| (named, format!("the source {}", source.name))));
         }
         let mut names = Vec::new();
         for (named, text) in readers.iter().take(NAMED_READERS_MAX) {

@@ -180,9 +180,9 @@ impl<'a> Rehearsal<'a> {
             }
         }
         let is_old_version = |it: &DefinitionChange| [DROP, KEEP].contains(&it.action.as_str()) && it.version > 0;
-        for change in
-            self.plan.summary.changes.iter_mut().filter(|it| it.kind != Kind::Service.noun() && !is_old_version(it))
-        {
+        for change in self.plan.summary.changes.iter_mut().filter(|it| {
+            ![Kind::Service.noun(), Kind::Source.noun()].contains(&it.kind.as_str()) && !is_old_version(it)
+        }) {
             change.affected_services =
                 readers.get(change.name.as_str()).into_iter().flatten().map(|it| (*it).clone()).collect();
         }

@@ -1,0 +1,121 @@
+//! Accessors for the messages about sources.
+
+use granary_types::{Error, EventTime};
+
+use crate::internal::PartitionState;
+use crate::v1::{Source, SourceDefinition, SourceRun, SourceStatus};
+
+/// Where a source begins to read.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SourceStart {
+    /// At the oldest message that the topic has.
+    Beginning,
+    /// After the newest message.
+    End,
+    /// At the first message with this timestamp or a later one, in milliseconds since the Unix epoch.
+    Time(i64),
+}
+
+impl SourceStart {
+    /// Parses `beginning`, `end`, or a time in ISO 8601.
+    ///
+    /// # Errors
+    /// `Invalid`.
+    pub fn parse(text: &str) -> Result<Self, Error> {
+        match (text, EventTime::parse_iso(text)) {
+            ("beginning", _) => Ok(Self::Beginning),
+            ("end", _) => Ok(Self::End),
+            (_, Ok(time)) if time.micros() >= 0 => Ok(Self::Time((time.micros() + 999) / 1_000)),
+            _ => Err(Error::invalid(format!(
+                "a source starts at 'beginning', at 'end', or at a time such as '2026-01-31T08:30:00Z': got {text:?}"
+            ))),
+        }
+    }
+}
+
+impl Source {
+    /// The definition, which every source of a catalog has.
+    pub fn definition(&self) -> &SourceDefinition {
+        self.definition.as_ref().expect("the catalog checks that a source has a definition")
+    }
+
+    /// The present run, which every source of a catalog has.
+    pub fn run(&self) -> &SourceRun {
+        self.run.as_ref().expect("the catalog checks that a source has a run")
+    }
+
+    /// Whether the source is neither paused nor stopped.
+    pub fn is_active(&self) -> bool {
+        !self.is_paused && self.stop_reason.is_empty()
+    }
+}
+
+impl SourceDefinition {
+    /// The values of `format`.
+    pub const FORMATS: [&str; 4] = ["json", "avro", "debezium-json", "debezium-avro"];
+    /// The number of recent messages that `max_rejected` refers to.
+    pub const RECENT_MESSAGES: u32 = 1_000;
+    /// The tables of the variables that are no fields of a message's value.
+    pub const METADATA_TABLES: [&str; 2] = ["kafka", "debezium"];
+
+    /// Whether the values are Avro, with the id of their schema in front.
+    pub fn is_avro(&self) -> bool {
+        self.format.ends_with("avro")
+    }
+
+    /// Whether the values are Debezium's envelopes.
+    pub fn is_debezium(&self) -> bool {
+        self.format.starts_with("debezium")
+    }
+}
+
+impl SourceStatus {
+    /// The values of `state`.
+    pub const STATES: [&str; 4] = [Self::RUNNING, Self::WAITING, Self::PAUSED, Self::STOPPED];
+    /// All partitions are being read.
+    pub const RUNNING: &str = "running";
+    /// Not all partitions can be read now. The source continues by itself.
+    pub const WAITING: &str = "waiting";
+    /// A user has paused the source.
+    pub const PAUSED: &str = "paused";
+    /// A consumer has stopped the source, which needs a person.
+    pub const STOPPED: &str = "stopped";
+
+    /// The state of a source that has a problem, or has none.
+    pub fn state_of(source: &Source, has_problem: bool) -> &'static str {
+        match () {
+            () if !source.stop_reason.is_empty() => Self::STOPPED,
+            () if source.is_paused => Self::PAUSED,
+            () if has_problem => Self::WAITING,
+            () => Self::RUNNING,
+        }
+    }
+}
+
+impl PartitionState {
+    /// The number of the partition.
+    pub fn partition(&self) -> u32 {
+        self.progress.map_or(0, |it| it.partition)
+    }
+
+    /// Each message before this offset was skipped, or is taken by some shard.
+    pub fn next_offset(&self) -> u64 {
+        self.progress.map_or(0, |it| it.next_offset)
+    }
+
+    /// Whether `taken` has an offset.
+    pub fn has_taken(&self, offset: u64) -> bool {
+        self.taken.get(&(offset / 64)).is_some_and(|word| word >> (offset % 64) & 1 == 1)
+    }
+
+    /// Adds an offset to `taken`. Returns whether the offset is new.
+    pub fn take(&mut self, offset: u64) -> bool {
+        let (word, bit) = (self.taken.entry(offset / 64).or_default(), 1 << (offset % 64));
+        std::mem::replace(word, *word | bit) & bit == 0
+    }
+
+    /// Adds the offsets that another shard has taken.
+    pub fn add_taken(&mut self, other: &Self) {
+        other.taken.iter().for_each(|(key, word)| *self.taken.entry(*key).or_default() |= word);
+    }
+}

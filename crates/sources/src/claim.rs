@@ -1,0 +1,91 @@
+//! A claim: the right to write the messages of some partitions, and what all shards together knew of them at its beginning.
+
+use std::collections::BTreeMap;
+
+use futures::future::try_join_all;
+use granary_proto::internal::source_command::Kind;
+use granary_proto::internal::source_reply::Status;
+use granary_proto::internal::{PartitionProgress, PartitionState, SourceCommand, SourceOffset, SourceReply};
+use granary_router::{Router, read_only_error};
+use granary_types::{Error, ErrorKind, ShardId};
+
+/// The first attempt only guesses a token that is high enough.
+const ATTEMPTS: usize = 3;
+
+#[derive(Debug)]
+pub(crate) struct Claim {
+    router: Router,
+    shards: Vec<ShardId>,
+    /// Without its kind and its partitions.
+    command: SourceCommand,
+    /// The least progress of all shards, and the offsets that any shard has taken.
+    pub(crate) partitions: BTreeMap<u32, PartitionState>,
+}
+
+impl Claim {
+    /// Claims partitions in all shards. From then on, no earlier consumer can add to what the claim knows.
+    ///
+    /// # Errors
+    /// `Conflict` if the source was reset or deleted, or if other consumers keep claiming; those of a shard.
+    pub(crate) async fn acquire(router: &Router, source: u32, run: u32, partitions: &[u32]) -> Result<Self, Error> {
+        let shards = router.catalog().shards().iter().map(|shard| shard.id).collect();
+        let command = SourceCommand { source, run, ..SourceCommand::default() };
+        let mut claim = Self { router: router.clone(), shards, command, partitions: BTreeMap::new() };
+        let progress: Vec<_> =
+            partitions.iter().map(|&partition| PartitionProgress { partition, ..Default::default() }).collect();
+        // A token is a counter, which begins at the time in seconds, and an even random number.
+        let mut counter = router.runtime().now_millis() / 1_000;
+        for _ in 0..ATTEMPTS {
+            claim.command.owner = counter << 32 | u64::from(router.runtime().random_id() as u32 & !1);
+            let replies = claim.send(Kind::Claim, progress.clone()).await?;
+            if replies.iter().all(|reply| reply.status() == Status::Applied) {
+                replies.into_iter().flat_map(|reply| reply.partitions).for_each(|state| claim.add(state));
+                return Ok(claim);
+            }
+            counter = 1 + replies.iter().map(|reply| reply.owner >> 32).fold(counter, u64::max);
+        }
+        Err(fenced())
+    }
+
+    fn add(&mut self, state: PartitionState) {
+        let known = self.partitions.entry(state.partition()).or_insert_with(|| state.clone());
+        known.add_taken(&state);
+        if state.next_offset() < known.next_offset() {
+            known.progress = state.progress;
+        }
+    }
+
+    /// What the write of a message must carry.
+    pub(crate) fn offset(&self, partition: u32, offset: u64) -> SourceOffset {
+        SourceOffset { source: self.command.source, partition, offset, owner: self.command.owner }
+    }
+
+    /// Tells all shards how far partitions are written.
+    pub(crate) async fn advance(&self, progress: Vec<PartitionProgress>) -> Result<(), Error> {
+        let replies = self.send(Kind::Advance, progress).await?;
+        if replies.iter().all(|reply| reply.status() == Status::Applied) { Ok(()) } else { Err(fenced()) }
+    }
+
+    /// Makes the shards forget the taken offsets, unless another consumer has claimed the partitions.
+    pub(crate) async fn release(self) -> Result<(), Error> {
+        self.send(Kind::Release, self.partitions.values().filter_map(|state| state.progress).collect()).await.map(drop)
+    }
+
+    async fn send(&self, kind: Kind, partitions: Vec<PartitionProgress>) -> Result<Vec<SourceReply>, Error> {
+        if partitions.is_empty() {
+            return Ok(Vec::new());
+        }
+        let command = SourceCommand { kind: kind.into(), partitions, ..self.command };
+        let calls: Vec<_> = self.shards.iter().map(|shard| self.router.command_for_source(*shard, &command)).collect();
+        let replies = try_join_all(calls).await?;
+        if replies.iter().any(|reply| reply.status() == Status::ReadOnly) {
+            Err(read_only_error())
+        } else {
+            Ok(replies)
+        }
+    }
+}
+
+fn fenced() -> Error {
+    Error::new(ErrorKind::Conflict, "another consumer has claimed the partition")
+}

@@ -1,0 +1,98 @@
+//! Asks a query service whether a replay would replace a later write.
+//!
+//! Between two writes with the same record and event time the later write wins, and in a group without event times every later
+//! write wins. The online store only knows the newest event of a record, so only the table can answer.
+
+use arrow::array::{AsArray, RecordBatch};
+use arrow::datatypes::Int64Type;
+use arrow::ipc::reader::StreamReader;
+use granary_proto::v1::query_client::QueryClient;
+use granary_proto::v1::{SqlRequest, WaitForOfflineRequest};
+use granary_transport::Channel;
+use granary_types::{Error, ErrorKind, FeatureGroup, FeatureType, Write};
+
+const FLUSH_TIMEOUT_MS: u32 = 60_000;
+
+/// What the table has of the writes that compete with the write of a rejected message.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct Rivals {
+    /// The highest write stamp, in microseconds since the Unix epoch.
+    pub(crate) last_stamp_us: i64,
+    /// Whether a rival came after the message: by its offset if it is from the same partition, and otherwise by its stamp.
+    pub(crate) is_any_later: bool,
+}
+
+/// Waits until the table has all acknowledged writes.
+pub(crate) async fn wait_for_table(service: &Channel, group: &FeatureGroup) -> Result<(), Error> {
+    let request =
+        WaitForOfflineRequest { feature_group: group.name.clone(), timeout_ms: FLUSH_TIMEOUT_MS, ..Default::default() };
+    let response = QueryClient::new(service.clone()).wait_for_offline(request).await;
+    match response.map_err(|status| failure(status.message()))?.get_ref().caught_up {
+        true => Ok(()),
+        false => Err(failure("the table is behind its change logs")),
+    }
+}
+
+/// The rivals of each write. A write comes with the time of its rejection, in microseconds since the Unix epoch.
+pub(crate) async fn rivals(
+    service: &Channel,
+    group: &FeatureGroup,
+    writes: &[(&Write, i64)],
+) -> Result<Vec<Rivals>, Error> {
+    let mut rivals = vec![Rivals::default(); writes.len()];
+    let response = QueryClient::new(service.clone()).sql(SqlRequest { sql: query(group, writes) }).await;
+    let mut messages = response.map_err(|status| failure(status.message()))?.into_inner();
+    while let Some(message) = messages.message().await.map_err(|status| failure(status.message()))? {
+        for batch in StreamReader::try_new(&message.ipc[..], None).map_err(failure)? {
+            let batch: RecordBatch = batch.map_err(failure)?;
+            let [indexes, stamps, later] = [0, 1, 2].map(|it| batch.column(it).as_primitive::<Int64Type>());
+            for row in 0..batch.num_rows() {
+                rivals[indexes.value(row) as usize] =
+                    Rivals { last_stamp_us: stamps.value(row) / 1_000, is_any_later: later.value(row) > 0 };
+            }
+        }
+    }
+    Ok(rivals)
+}
+
+/// The first 16 digits of a write id name the source, the run and the partition, and the other digits are the offset.
+fn query(group: &FeatureGroup, writes: &[(&Write, i64)]) -> String {
+    let identifier = group.record_identifier_feature();
+    let key = |write: &Write| {
+        let text = format!("'{}'", write.record.text().replace('\'', "''"));
+        match identifier.kind {
+            FeatureType::Integral => format!("CAST({text} AS BIGINT)"),
+            FeatureType::Fractional => format!("CAST({text} AS DOUBLE)"),
+            _ => text,
+        }
+    };
+    let row = |(index, (write, rejected_at_us)): (usize, &(&Write, i64))| {
+        let (micros, nanos) = (write.event_time.micros(), write.event_time.subsec_nanos() % 1_000);
+        format!("({index}, {}, {micros}, {nanos}, '{:032x}', {rejected_at_us})", key(write), write.id.0)
+    };
+    let rows = Vec::from_iter(writes.iter().enumerate().map(row)).join(", ");
+    let keys = Vec::from_iter(writes.iter().map(|(write, _)| key(write))).join(", ");
+    let competes = match writes.iter().map(|(write, _)| write.event_time.micros()).min() {
+        Some(first) if !group.uses_write_time => format!(
+            "h.granary_event_time >= to_timestamp_micros({first}) AND h.granary_event_time >= to_timestamp_micros(m.micros)
+             AND (h.granary_operation = 'reset'
+                  OR h.granary_event_time = to_timestamp_micros(m.micros) AND h.granary_event_nanos = m.nanos)"
+        ),
+        _ => "true".to_owned(),
+    };
+    format!(
+        r#"SELECT m.number, max(h.granary_write_stamp), count(*) FILTER (WHERE
+             CASE WHEN left(h.granary_write_id, 16) = left(m.id, 16) THEN h.granary_write_id > m.id
+                  ELSE h.granary_write_stamp / 1000 > m.rejected_at END)
+           FROM "{}" h JOIN (VALUES {rows}) m (number, record, micros, nanos, id, rejected_at) ON h."{name}" = m.record
+           WHERE h."{name}" IN ({keys}) AND h.granary_operation IN ('put', 'delete', 'reset') AND {competes}
+           GROUP BY m.number"#,
+        group.name,
+        name = identifier.name,
+    )
+}
+
+fn failure(reason: impl std::fmt::Display) -> Error {
+    let message = format!("ask the query service (kafka.query_service) for later writes, and replay again: {reason}");
+    Error::new(ErrorKind::Unavailable, message)
+}

@@ -1,0 +1,86 @@
+//! Reads the committed messages of some partitions, from given offsets on, and without a consumer group.
+
+use std::time::Duration;
+
+use granary_types::Error;
+use rdkafka::config::RDKafkaLogLevel;
+use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
+use rdkafka::error::{KafkaError, RDKafkaErrorCode};
+use rdkafka::{ClientContext, Message as _, Offset, TopicPartitionList};
+
+use super::connection::Connection;
+use super::{LastError, Message};
+
+pub(crate) struct Partitions(BaseConsumer<Callbacks>);
+
+impl Partitions {
+    /// `starts` has the first offset of each partition.
+    pub(crate) fn open(
+        connection: &Connection,
+        group: &str,
+        topic: &str,
+        starts: impl IntoIterator<Item = (u32, u64)>,
+    ) -> Result<Self, Error> {
+        let open = || {
+            let mut list = TopicPartitionList::new();
+            for (partition, offset) in starts {
+                list.add_partition_offset(topic, partition as i32, Offset::Offset(offset as i64))?;
+            }
+            let client: BaseConsumer<_> = connection.client_config(group).create_with_context(Callbacks::default())?;
+            client.assign(&list).map(|()| Self(client))
+        };
+        open().map_err(|error| LastError::default().explain("read from Kafka", error))
+    }
+
+    /// The next message, if one arrives in time.
+    ///
+    /// # Errors
+    /// Do not read on after an error: librdkafka skips a batch of messages that it cannot decompress.
+    pub(crate) fn next(&self, timeout: Duration) -> Result<Option<Message>, Error> {
+        match self.0.poll(timeout) {
+            Some(Ok(message)) => Ok(Some(Message {
+                partition: message.partition().cast_unsigned(),
+                offset: message.offset().cast_unsigned(),
+                timestamp_ms: message.timestamp().to_millis(),
+                key: message.key().map(<[u8]>::to_vec),
+                value: message.payload().map(<[u8]>::to_vec),
+            })),
+            Some(Err(error)) if !is_of_one_broker(&error) => Err(self.0.context().0.explain("read from Kafka", error)),
+            Some(Err(_)) | None => Ok(None),
+        }
+    }
+
+    /// The offset after all that was read of each partition, which includes aborted messages and the markers of transactions.
+    pub(crate) fn positions(&self) -> Vec<(u32, u64)> {
+        let list = self.0.position().unwrap_or_default();
+        let positions = list.elements().into_iter().filter_map(|it| match it.offset() {
+            Offset::Offset(offset) => Some((it.partition().cast_unsigned(), u64::try_from(offset).ok()?)),
+            _ => None,
+        });
+        positions.collect()
+    }
+}
+
+/// librdkafka connects again by itself, and other brokers may serve meanwhile.
+fn is_of_one_broker(error: &KafkaError) -> bool {
+    use RDKafkaErrorCode::{Authentication, BrokerTransportFailure, OperationTimedOut, Resolve, SSL};
+    matches!(
+        error.rdkafka_error_code(),
+        Some(Authentication | BrokerTransportFailure | OperationTimedOut | Resolve | SSL)
+    )
+}
+
+#[derive(Default)]
+struct Callbacks(LastError);
+
+impl ClientContext for Callbacks {
+    fn log(&self, level: RDKafkaLogLevel, facility: &str, message: &str) {
+        super::log(level, facility, message);
+    }
+
+    fn error(&self, error: KafkaError, reason: &str) {
+        self.0.record(&error, reason);
+    }
+}
+
+impl ConsumerContext for Callbacks {}

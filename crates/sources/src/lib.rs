@@ -1,0 +1,33 @@
+//! The consumer, which writes the messages of Kafka's topics to feature groups (`docs/internals/adr/0060-sources.md`).
+//!
+//! A consumer keeps no state. Kafka's consumer group only suggests which consumer reads a partition. The shards decide which
+//! consumer may write, and know which messages they have taken. So whatever goes wrong, a consumer gives up its *session* and
+//! begins the next session, and each message still takes effect once (SR-1).
+//!
+//! * `consumer` starts a `runner` for each source, whose `supervisor` runs one `session` after the other.
+//! * A session makes a `claim` in all shards, and then writes what the `reader` reads. `lag` measures how far it is behind.
+//! * `format` turns messages into JSON, `mapping` turns JSON into the values of features, and `encoder` into writes.
+//! * `rejected` has the records of the messages that do not fit, and `replay` tries these messages again, unless
+//!   `history` knows a later write.
+
+mod claim;
+mod consumer;
+mod context;
+mod encoder;
+mod format;
+mod halt;
+mod history;
+mod kafka;
+mod lag;
+mod mapping;
+mod metrics;
+mod reader;
+mod rejected;
+mod replay;
+mod runner;
+mod session;
+mod supervisor;
+
+pub use consumer::Consumer;
+pub use context::{Context, LoadConnections};
+pub use kafka::connection::{Connection, Connections, Registry, Sasl, Secret, Tls};

@@ -1,0 +1,204 @@
+//! The reader: a thread that reads the claimed partitions, and encodes their messages while the session writes earlier ones.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use granary_proto::internal::{MessageFingerprint, PartitionProgress, SourceOffset};
+use granary_router::SourceWrite;
+use granary_runtime::Runtime;
+use granary_types::{Error, ErrorKind, WriteKind};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+
+use crate::claim::Claim;
+use crate::encoder::Encoder;
+use crate::halt::Halt;
+use crate::kafka::partitions::Partitions;
+use crate::kafka::{Message, spawn_thread};
+use crate::rejected::{MessageId, Rejected};
+
+/// The messages that are read and not yet written take about twice as much memory: as they came, and as writes.
+pub(crate) const BUFFER_BYTES: usize = 8 << 20;
+/// What a message counts besides its key and its value.
+const MESSAGE_BYTES: usize = 384;
+const PIECE_MESSAGES_MAX: usize = 512;
+const PIECE_BYTES: usize = 1 << 20;
+const POLL_TIMEOUT: Duration = Duration::from_millis(100);
+const RECHECK_TIMEOUT: Duration = Duration::from_secs(2);
+const RECHECK_MESSAGES_MAX: usize = 100_000;
+
+/// Messages that were read together.
+#[derive(Debug, Default)]
+pub(crate) struct Piece {
+    /// One for each message that is not skipped.
+    pub(crate) writes: Vec<SourceWrite>,
+    /// The message of each write; `None` if the write is that of a rejected message.
+    pub(crate) messages: Vec<Option<Message>>,
+    pub(crate) skipped: usize,
+    /// What holds once the writes are taken, with the timestamp of the last message.
+    pub(crate) progress: BTreeMap<u32, (PartitionProgress, Option<i64>)>,
+    permits: Vec<OwnedSemaphorePermit>,
+}
+
+impl Piece {
+    pub(crate) fn append(&mut self, mut later: Self) {
+        self.writes.append(&mut later.writes);
+        self.messages.append(&mut later.messages);
+        self.skipped += later.skipped;
+        self.progress.append(&mut later.progress);
+        self.permits.append(&mut later.permits);
+    }
+}
+
+pub(crate) struct Reader {
+    pub(crate) runtime: Runtime,
+    pub(crate) encoder: Arc<Encoder>,
+    pub(crate) claim: Arc<Claim>,
+    /// [`BUFFER_BYTES`] permits.
+    pub(crate) buffer: Arc<Semaphore>,
+    /// How far each partition is read.
+    pub(crate) progress: BTreeMap<u32, PartitionProgress>,
+}
+
+impl Reader {
+    /// Reads until the receiver is dropped. The buffer bounds the channel.
+    pub(crate) fn start(
+        mut self,
+        open: impl FnOnce() -> Result<Partitions, Error> + Send + 'static,
+    ) -> Result<mpsc::UnboundedReceiver<Result<Piece, Halt>>, Error> {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        spawn_thread("kafka-reader", move || {
+            let partitions = match open() {
+                Ok(partitions) => partitions,
+                Err(error) => return drop(sender.send(Err(error.into()))),
+            };
+            while !sender.is_closed() {
+                match self.read(&partitions) {
+                    Ok(piece) if piece.progress.is_empty() => {}
+                    Ok(piece) => drop(sender.send(Ok(piece))),
+                    Err(halt) => return drop(sender.send(Err(halt))),
+                }
+            }
+        })?;
+        Ok(receiver)
+    }
+
+    /// Takes the messages that are there, and waits only if there is none.
+    fn read(&mut self, partitions: &Partitions) -> Result<Piece, Halt> {
+        let (mut messages, mut bytes) = (Vec::new(), 0);
+        while messages.len() < PIECE_MESSAGES_MAX && bytes < PIECE_BYTES {
+            let Some(message) = partitions.next(if messages.is_empty() { POLL_TIMEOUT } else { Duration::ZERO })?
+            else {
+                break;
+            };
+            bytes += MESSAGE_BYTES + message.byte_len();
+            messages.push(message);
+        }
+        let permit =
+            futures::executor::block_on(Arc::clone(&self.buffer).acquire_many_owned(bytes.min(BUFFER_BYTES) as u32));
+        let mut piece = Piece { permits: Vec::from_iter(permit), ..Piece::default() };
+        // A reader begins at the last message that was written, to see whether the topic still has this very message.
+        messages.iter().try_for_each(|message| check_fingerprint(&self.progress[&message.partition], message))?;
+        piece.progress = self.progress_after(&messages, partitions.positions());
+        messages.retain(|it| {
+            it.offset >= self.progress[&it.partition].next_offset
+                && !self.claim.partitions[&it.partition].has_taken(it.offset)
+        });
+        self.progress.extend(piece.progress.iter().map(|(partition, (progress, _))| (*partition, *progress)));
+        self.encode(messages, &mut piece)?;
+        Ok(piece)
+    }
+
+    /// The progress of the partitions that have moved.
+    fn progress_after(
+        &self,
+        messages: &[Message],
+        positions: Vec<(u32, u64)>,
+    ) -> BTreeMap<u32, (PartitionProgress, Option<i64>)> {
+        let last_messages: BTreeMap<_, _> = messages.iter().map(|message| (message.partition, message)).collect();
+        let moved = positions.into_iter().filter_map(|(partition, position)| {
+            let (known, message) = (self.progress.get(&partition)?, last_messages.get(&partition));
+            let last = message.map(|it| MessageFingerprint { offset: it.offset, hash: it.hash() }).or(known.last);
+            let progress = PartitionProgress { partition, next_offset: position, last };
+            (position > known.next_offset).then(|| (partition, (progress, message.and_then(|it| it.timestamp_ms))))
+        });
+        moved.collect()
+    }
+
+    fn encode(&self, messages: Vec<Message>, piece: &mut Piece) -> Result<(), Error> {
+        let outcomes =
+            self.encoder.encode(&messages, |index| place_of(&self.encoder, &self.claim, &messages[index]))?;
+        for (message, outcome) in messages.into_iter().zip(outcomes) {
+            match outcome {
+                Ok(None) => piece.skipped += 1,
+                Ok(Some(write)) => {
+                    piece.writes.push(write);
+                    piece.messages.push(Some(message));
+                }
+                Err(reason) => {
+                    piece.writes.push(reject(
+                        &self.encoder,
+                        &self.claim,
+                        &message,
+                        &reason,
+                        self.runtime.now_micros(),
+                    )?);
+                    piece.messages.push(None);
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+fn check_fingerprint(progress: &PartitionProgress, message: &Message) -> Result<(), Halt> {
+    let Message { partition, offset, .. } = message;
+    match progress.last {
+        Some(last) if last.offset == *offset && last.hash != message.hash() => Err(Halt::Stop(format!(
+            "the topic was created again or has lost messages, because another message is now at an offset that was read: \
+             partition={partition} offset={offset}"
+        ))),
+        _ => Ok(()),
+    }
+}
+
+/// Reads the last message of some partitions again, as far as Kafka returns these messages. Blocks.
+pub(crate) fn check_last_messages(
+    progress: &[PartitionProgress],
+    open: impl FnOnce(Vec<(u32, u64)>) -> Result<Partitions, Error>,
+) -> Result<(), Halt> {
+    let mut unchecked: BTreeMap<_, _> = progress.iter().map(|it| (it.partition, it)).collect();
+    if unchecked.is_empty() {
+        return Ok(());
+    }
+    let partitions = open(progress.iter().filter_map(|it| Some((it.partition, it.last?.offset))).collect())?;
+    for _ in 0..RECHECK_MESSAGES_MAX {
+        let Ok(Some(message)) = partitions.next(RECHECK_TIMEOUT) else { break };
+        unchecked.remove(&message.partition).map_or(Ok(()), |it| check_fingerprint(it, &message))?;
+        if unchecked.is_empty() {
+            break;
+        }
+    }
+    Ok(())
+}
+
+fn place_of(
+    encoder: &Encoder,
+    claim: &Claim,
+    &Message { partition, offset, .. }: &Message,
+) -> (MessageId, SourceOffset) {
+    (MessageId { run: encoder.definitions.source.run().number, partition, offset }, claim.offset(partition, offset))
+}
+
+/// The write that takes the offset of a message in place of the message's own write.
+pub(crate) fn reject(
+    encoder: &Encoder,
+    claim: &Claim,
+    message: &Message,
+    reason: &Error,
+    now_us: i64,
+) -> Result<SourceWrite, Error> {
+    let (id, offset) = place_of(encoder, claim, message);
+    let write = encoder.encode_rejected(WriteKind::Put, &Rejected::new(id, message, reason, now_us), offset);
+    write.map_err(|error| Error::new(ErrorKind::Internal, format!("keep the rejected message {id}: {error}")))
+}

@@ -1,0 +1,298 @@
+//! Replays: the consumer of partition 0 tries the rejected messages again.
+//!
+//! A message is written to its group in one shard, and deleted from the rejected messages in another. Both are writes of a
+//! partition that no topic has, whose offsets are hashes of the messages' ids. So after a crash between the two writes, the
+//! next claim says which messages only lack their delete.
+
+use std::collections::HashSet;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures::future::try_join_all;
+use granary_proto::internal::SourceOffset;
+use granary_proto::internal::change_source::Change;
+use granary_proto::v1::SourceReplay;
+use granary_router::{Consistency, GetCommand, ListCommand, OnlineState, SourceWrite};
+use granary_types::{Error, ErrorKind, FeatureGroup, Write, WriteKind};
+use tokio::sync::OnceCell;
+use xxhash_rust::xxh3::xxh3_64;
+
+use crate::claim::Claim;
+use crate::history::{self, Rivals};
+use crate::kafka::Message;
+use crate::kafka::partitions::Partitions;
+use crate::mapping::Outcome;
+use crate::rejected::{MessageId, Rejected};
+use crate::session::Session;
+
+const PARTITION: u32 = u32::MAX;
+const MESSAGES_PER_ROUND: usize = 128;
+/// One replay takes at most so many messages.
+const MESSAGES_MAX: usize = 1_000_000;
+const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+const WOULD_REPLACE: &str = "the message would replace a later write of its record: replay with --overwrite";
+
+/// The writes that a replay makes for a message.
+#[derive(Clone, Copy)]
+enum Step {
+    ToGroup = 0,
+    ToRejected = 1,
+}
+
+struct Replay<'a> {
+    session: &'a Session<'a>,
+    result: SourceReplay,
+    /// The hashes of the records that this replay has written.
+    written: HashSet<u64>,
+    /// The result of the wait until the table has the writes from before this replay.
+    table_wait: OnceCell<Result<(), Error>>,
+}
+
+impl Session<'_> {
+    pub(crate) async fn serve_replays(&self) -> Infallible {
+        let (context, source) = (&self.runner.context, &self.encoder.definitions.source);
+        let mut catalog = context.catalog.clone();
+        loop {
+            let asked =
+                catalog.borrow_and_update().source(&source.name).ok().and_then(|it| it.replay).filter(|it| !it.is_done);
+            let Some(result) = asked else {
+                if catalog.changed().await.is_err() {
+                    return std::future::pending().await;
+                }
+                continue;
+            };
+            let mut replay = Replay { session: self, result, written: HashSet::new(), table_wait: OnceCell::new() };
+            while let Err(error) = replay.run().await {
+                tracing::warn!(source = source.name, %error, "the replay fails, and is tried again");
+                context.runtime.sleep(RETRY_PAUSE).await;
+            }
+            let done = Change::SetReplay(SourceReplay { is_done: true, ..replay.result });
+            while context
+                .router
+                .record_source_change(source.id, done.clone())
+                .await
+                .is_err_and(|it| it.kind.is_temporary())
+            {
+                context.runtime.sleep(RETRY_PAUSE).await;
+            }
+        }
+    }
+}
+
+impl Replay<'_> {
+    async fn run(&mut self) -> Result<(), Error> {
+        self.result.still_rejected = 0;
+        let all = self.list().await?;
+        for ids in all.chunks(MESSAGES_PER_ROUND) {
+            let claim = self.claim().await?;
+            let (repeated, rejected) = self.find_repeated(self.get(ids).await?, &all).await?;
+            self.settle(&claim, repeated.into_iter().map(|it| (it, Ok(())))).await?;
+            let outcomes = self.write_to_group(&claim, &rejected).await?;
+            self.settle(&claim, rejected.into_iter().zip(outcomes)).await?;
+            claim.release().await?;
+        }
+        Ok(())
+    }
+
+    /// Separates the messages that a later run has rejected again, and that must therefore not be written for their own run.
+    async fn find_repeated(
+        &self,
+        rejected: Vec<Rejected>,
+        all: &[MessageId],
+    ) -> Result<(Vec<Rejected>, Vec<Rejected>), Error> {
+        let last_run = all.last().map_or(0, |id| id.run);
+        let next_copy = |it: &Rejected| {
+            (it.id.run + 1..=last_run).map(|run| MessageId { run, ..it.id }).find(|id| all.binary_search(id).is_ok())
+        };
+        let copies = self.get(&Vec::from_iter(rejected.iter().filter_map(next_copy))).await?;
+        Ok(rejected
+            .into_iter()
+            .partition(|it| copies.iter().any(|copy| copy.id.run > it.id.run && copy.has_message_of(it))))
+    }
+
+    /// Returns a claim without taken offsets, after it has completed the round of an earlier claim.
+    async fn claim(&mut self) -> Result<Claim, Error> {
+        let (router, source) = (&self.session.runner.context.router, self.session.encoder.definitions.source.id);
+        loop {
+            let claim = Claim::acquire(router, source, 0, &[PARTITION]).await?;
+            let state = &claim.partitions[&PARTITION];
+            if state.taken.is_empty() {
+                return Ok(claim);
+            }
+            let mut ids = self.list().await?;
+            ids.retain(|id| state.has_taken(offset(&claim, *id, Step::ToGroup).offset));
+            let written = self.get(&ids).await?;
+            self.settle(&claim, written.into_iter().map(|it| (it, Ok(())))).await?;
+            claim.release().await?;
+        }
+    }
+
+    /// The ids of the rejected messages, in the order in which they were read.
+    async fn list(&self) -> Result<Vec<MessageId>, Error> {
+        let (group, mut ids, mut after) = (&self.session.encoder.definitions.rejected_group.name, Vec::new(), None);
+        loop {
+            let command = ListCommand {
+                group: group.clone(),
+                after,
+                limit: 1_000,
+                soft_deleted: false,
+                features: None,
+                timeout: None,
+            };
+            let page = self.session.runner.context.router.list_records(command).await?;
+            ids.extend(page.records.iter().filter_map(|record| MessageId::parse(&record.identifier)));
+            after = page.next;
+            if after.is_none() || ids.len() > 2 * MESSAGES_MAX {
+                ids.sort_unstable();
+                ids.truncate(MESSAGES_MAX);
+            }
+            if after.is_none() {
+                return Ok(ids);
+            }
+        }
+    }
+
+    /// Leaves out the messages that are no longer rejected.
+    async fn get(&self, ids: &[MessageId]) -> Result<Vec<Rejected>, Error> {
+        let (router, group) =
+            (&self.session.runner.context.router, &self.session.encoder.definitions.rejected_group.name);
+        let get = |id: &MessageId| {
+            let (group, identifier) = (group.clone(), id.to_string());
+            router.get(GetCommand {
+                group,
+                identifier,
+                features: Vec::new(),
+                consistency: Consistency::Linearizable,
+                timeout: None,
+            })
+        };
+        let records = try_join_all(ids.iter().map(get).collect::<Vec<_>>()).await?;
+        ids.iter().zip(records).filter_map(|(id, record)| Some(Rejected::of_record(*id, &record?))).collect()
+    }
+
+    /// Returns for each message why it stays rejected.
+    async fn write_to_group(&mut self, claim: &Claim, rejected: &[Rejected]) -> Result<Vec<Result<(), Error>>, Error> {
+        let (mut encoded, mut results) = (Vec::new(), vec![Ok(()); rejected.len()]);
+        for (index, outcome) in self.encode(claim, rejected).await?.into_iter().enumerate() {
+            match outcome {
+                Ok(write) => encoded.extend(write.map(|write| (index, write))),
+                Err(reason) => results[index] = Err(reason),
+            }
+        }
+        if !self.result.overwrites && !encoded.is_empty() {
+            let writes: Vec<_> =
+                encoded.iter().map(|(index, it)| (it.write(), rejected[*index].rejected_at_us)).collect();
+            let checked = self.check_overwrites(&writes).await?;
+            encoded.iter().zip(checked).for_each(|((index, _), result)| results[*index] = result);
+            encoded.retain(|(index, _)| results[*index].is_ok());
+        }
+        let (indexes, mut writes): (Vec<_>, Vec<_>) = encoded.into_iter().unzip();
+        self.session.write(&mut writes).await?;
+        for (index, write) in indexes.into_iter().zip(writes) {
+            self.written.insert(xxh3_64(write.write().record.as_bytes()));
+            results[index] = write.outcome.expect("the write was sent");
+        }
+        Ok(results)
+    }
+
+    async fn encode(&self, claim: &Claim, rejected: &[Rejected]) -> Result<Vec<Outcome<SourceWrite>>, Error> {
+        let (runner, encoder, rejected) = (self.session.runner, Arc::clone(&self.session.encoder), rejected.to_vec());
+        let places: Vec<_> = rejected.iter().map(|it| (it.id, offset(claim, it.id, Step::ToGroup))).collect();
+        let (connection, group) = (runner.connection.clone(), runner.group.clone());
+        let encoded = runner.context.runtime.blocking(move || {
+            let topic = &encoder.definitions.source.definition().topic;
+            let mut outcomes = Vec::new();
+            // One by one, because a message from Kafka may be large.
+            for (rejected, place) in rejected.iter().zip(places) {
+                let open =
+                    || Partitions::open(&connection, &group, topic, [(rejected.id.partition, rejected.id.offset)]);
+                match whole_message(rejected, open) {
+                    Ok(message) => outcomes.extend(encoder.encode(&[message], |_| place)?),
+                    Err(reason) => outcomes.push(Err(reason)),
+                }
+            }
+            Ok(outcomes)
+        });
+        encoded.await.map_err(|error| Error::new(ErrorKind::Internal, format!("encode the messages: {error}")))?
+    }
+
+    /// Refuses each write that would replace a later write. A write comes with the time of its rejection.
+    async fn check_overwrites(&self, writes: &[(&Write, i64)]) -> Result<Vec<Result<(), Error>>, Error> {
+        let (context, group) = (&self.session.runner.context, self.group());
+        let rivals = match self.rivals(writes).await {
+            Ok(rivals) => rivals,
+            Err(error) => return Ok(vec![Err(error); writes.len()]),
+        };
+        let records: Vec<_> = writes.iter().map(|(write, _)| write.record.text()).collect();
+        let states =
+            if group.online.is_some() { context.router.online_states(group, &records).await? } else { Vec::new() };
+        let check = |(index, ((write, rejected_at_us), rivals)): (usize, (&(&Write, i64), Rivals))| {
+            let known_until_us = rivals.last_stamp_us.max(*rejected_at_us);
+            let is_replaced_online = states.get(index).is_some_and(|it| self.replaces(write, it, known_until_us));
+            if rivals.is_any_later || is_replaced_online { Err(Error::invalid(WOULD_REPLACE)) } else { Ok(()) }
+        };
+        Ok(writes.iter().zip(rivals).enumerate().map(check).collect())
+    }
+
+    async fn rivals(&self, writes: &[(&Write, i64)]) -> Result<Vec<Rivals>, Error> {
+        let (service, group) = (&self.session.runner.context.query_service, self.group());
+        if group.offline.is_none() {
+            return Ok(vec![Rivals::default(); writes.len()]);
+        }
+        self.table_wait.get_or_init(|| history::wait_for_table(service, group)).await.clone()?;
+        history::rivals(service, group, writes).await
+    }
+
+    /// Whether a write replaces an online version from after a time, which this replay has not written itself.
+    fn replaces(&self, write: &Write, state: &OnlineState, after_us: i64) -> bool {
+        let uses_write_time = self.group().uses_write_time;
+        let replaced = state.version.filter(|it| uses_write_time || it.event_time == write.event_time);
+        let undone = state.hard_delete.filter(|it| uses_write_time || it.event_time >= write.event_time);
+        !self.written.contains(&xxh3_64(write.record.as_bytes()))
+            && replaced.iter().chain(&undone).any(|it| it.stamp.micros() > after_us)
+    }
+
+    /// Deletes the messages that are done from the rejected messages, and gives the others their present reasons.
+    async fn settle(
+        &mut self,
+        claim: &Claim,
+        results: impl Iterator<Item = (Rejected, Result<(), Error>)>,
+    ) -> Result<(), Error> {
+        let (encoder, mut writes, mut replayed) = (&self.session.encoder, Vec::new(), 0);
+        for (rejected, result) in results {
+            replayed += usize::from(result.is_ok());
+            self.result.still_rejected += u64::from(result.is_err());
+            let (kind, rejected) = match result {
+                Ok(()) => (WriteKind::SoftDelete, rejected),
+                Err(reason) if reason.message == rejected.reason => continue,
+                Err(reason) => (WriteKind::Put, rejected.with_reason(reason)),
+            };
+            writes.push(encoder.encode_rejected(kind, &rejected, offset(claim, rejected.id, Step::ToRejected))?);
+        }
+        self.session.write(&mut writes).await?;
+        self.result.replayed += replayed as u64;
+        self.session.runner.metrics.count(&encoder.definitions.source.name, "replayed", replayed);
+        Ok(())
+    }
+
+    fn group(&self) -> &Arc<FeatureGroup> {
+        &self.session.encoder.definitions.group
+    }
+}
+
+fn offset(claim: &Claim, id: MessageId, step: Step) -> SourceOffset {
+    claim.offset(PARTITION, xxh3_64(id.to_string().as_bytes()) << 1 | step as u64)
+}
+
+/// Reads a message from Kafka again if its record has only the beginning. Blocks.
+fn whole_message(rejected: &Rejected, open: impl FnOnce() -> Result<Partitions, Error>) -> Result<Message, Error> {
+    if rejected.is_whole() {
+        return Ok(rejected.message.clone());
+    }
+    let read = open().and_then(|partitions| partitions.next(FETCH_TIMEOUT));
+    let missing =
+        || Error::invalid("only the beginning of this long message was kept, and Kafka does not return the message");
+    read.ok().flatten().filter(|message| rejected.is_of(message)).ok_or_else(missing)
+}

@@ -1,0 +1,294 @@
+//! A session: one claim of some partitions, for one version of the definitions. It ends at the first surprise.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use granary_catalog::SOURCE_PARTITIONS_MAX;
+use granary_proto::SourceStart;
+use granary_proto::internal::PartitionProgress;
+use granary_proto::internal::change_source::Change;
+use granary_proto::v1::{Source, SourceDefinition, SourceRun};
+use granary_router::SourceWrite;
+use granary_runtime::Backoff;
+use granary_types::{Error, ErrorKind};
+use tokio::sync::Semaphore;
+
+use crate::claim::Claim;
+use crate::encoder::{Definitions, Encoder};
+use crate::halt::Halt;
+use crate::kafka::member::Sample;
+use crate::kafka::partitions::Partitions;
+use crate::reader::{BUFFER_BYTES, Piece, Reader, check_last_messages, reject};
+use crate::runner::Runner;
+
+const ADVANCE_INTERVAL: Duration = Duration::from_secs(1);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
+/// The most messages that are written in one round, so that the reader can refill the buffer meanwhile.
+const ROUND_MESSAGES_MAX: usize = 8_192;
+/// Writes that fail for a shorter time are no problem to report.
+const PATIENCE: Duration = Duration::from_secs(5);
+
+pub(crate) struct Session<'a> {
+    pub(crate) runner: &'a Runner,
+    pub(crate) encoder: Arc<Encoder>,
+    claim: Arc<Claim>,
+}
+
+impl<'a> Session<'a> {
+    pub(crate) async fn run(
+        runner: &'a Runner,
+        definitions: &Definitions,
+        partitions: &[u32],
+    ) -> Result<Infallible, Halt> {
+        let (source, context) = (&definitions.source, &runner.context);
+        if source.run().start_offsets.is_empty() {
+            return Err(fix_start(runner, source).await?);
+        }
+        runner.member.assignment().wait_for(|it| it.is_current).await.ok();
+        let claim = Arc::new(Claim::acquire(&context.router, source.id, source.run().number, partitions).await?);
+        runner.status.lock().begin(source, first_progress(source.run(), &claim));
+        let (planned, connection, writer, engine) =
+            (definitions.clone(), runner.connection.clone(), runner.writer.clone(), Arc::clone(&context.engine));
+        let encoder = context.runtime.blocking(move || Encoder::new(planned, &connection, writer, &*engine)).await;
+        let encoder =
+            encoder.map_err(|error| Error::new(ErrorKind::Internal, format!("plan the source: {error}")))??;
+        let session = Self { runner, encoder: Arc::new(encoder), claim };
+        tokio::select! {
+            halt = session.read() => halt,
+            halt = session.watch_topic() => halt,
+            halt = session.watch_messages(), if source.is_active() && source.run().topic_id.is_empty() => halt,
+            halt = session.advance() => halt,
+            never = session.serve_replays(), if partitions.contains(&0) => match never {},
+        }
+    }
+
+    fn source(&self) -> &Source {
+        &self.encoder.definitions.source
+    }
+
+    async fn read(&self) -> Result<Infallible, Halt> {
+        let (runner, progress) = (self.runner, self.runner.status.lock().progress());
+        if !self.source().is_active() || progress.is_empty() {
+            runner.status.lock().problem = None;
+            return std::future::pending().await;
+        }
+        let sample = runner.member.sample_after(runner.context.runtime.instant(), None).await;
+        self.check_topic(&sample, &progress)?;
+        let starts = progress.values().map(|it| first_offset(it, &sample)).collect::<Result<Vec<_>, _>>()?;
+        let (connection, group, topic) =
+            (runner.connection.clone(), runner.group.clone(), self.source().definition().topic.clone());
+        let (runtime, buffer) = (runner.context.runtime.clone(), Arc::new(Semaphore::new(BUFFER_BYTES)));
+        runner.status.lock().buffer = Arc::downgrade(&buffer);
+        let reader =
+            Reader { runtime, encoder: Arc::clone(&self.encoder), claim: Arc::clone(&self.claim), buffer, progress };
+        let mut pieces = reader.start(move || Partitions::open(&connection, &group, &topic, starts))?;
+        loop {
+            let ended = || Error::new(ErrorKind::Internal, "the reader has ended, which is a bug");
+            let (mut piece, mut halt) = (pieces.recv().await.ok_or_else(ended)??, None);
+            while piece.writes.len() < ROUND_MESSAGES_MAX
+                && let Ok(later) = pieces.try_recv()
+            {
+                later.map_or_else(|it| halt = Some(it), |later| piece.append(later));
+            }
+            self.write_piece(piece).await?;
+            halt.map_or(Ok(()), Err)?;
+        }
+    }
+
+    async fn write_piece(&self, mut piece: Piece) -> Result<(), Halt> {
+        let runner = self.runner;
+        // A message may only seem bad, because this process has not heard yet of the feature that was added for it.
+        if piece.messages.iter().any(Option::is_none)
+            && let Ok(catalog) = runner.context.router.current_catalog().await
+            && !runner.has_definitions(&catalog, &self.encoder.definitions)
+        {
+            return Err(Halt::Changed);
+        }
+        self.write(&mut piece.writes).await?;
+        let mut refused = Vec::new();
+        for (write, message) in piece.writes.iter().zip(&mut piece.messages) {
+            if let Some(Err(reason)) = &write.outcome {
+                let message = message.take().ok_or_else(|| reason.clone())?;
+                refused.push(reject(
+                    &self.encoder,
+                    &self.claim,
+                    &message,
+                    reason,
+                    runner.context.runtime.now_micros(),
+                )?);
+            }
+        }
+        self.write(&mut refused).await?;
+        refused.into_iter().try_for_each(|write| write.outcome.unwrap_or(Ok(())))?;
+        self.record(&piece)
+    }
+
+    /// Gives each write its outcome, however long the shards or a quota hold the writes back.
+    pub(crate) async fn write(&self, mut writes: &mut [SourceWrite]) -> Result<(), Error> {
+        let (router, runtime) = (&self.runner.writer, &self.runner.context.runtime);
+        while !writes.is_empty() {
+            let (most, round) = (router.wait_for_write_quota(self.encoder.definitions.group.id).await, writes);
+            let (round, rest) = round.split_at_mut(most.min(round.len()));
+            let (began, mut backoff) =
+                (runtime.instant(), Backoff::new(Duration::from_millis(20), Duration::from_secs(1)));
+            while let Err(error) = router.write_from_source(round).await {
+                if !error.kind.is_temporary() {
+                    return Err(error);
+                }
+                if began.elapsed() > PATIENCE {
+                    self.runner.status.lock().problem = Some(format!("write to the shards: {error}"));
+                }
+                runtime.sleep(backoff.next_pause(runtime)).await;
+            }
+            writes = rest;
+        }
+        Ok(())
+    }
+
+    /// Counts a piece that is written.
+    fn record(&self, piece: &Piece) -> Result<(), Halt> {
+        let (source, rejected) = (self.source(), piece.messages.iter().filter(|it| it.is_none()).count());
+        for (outcome, count) in
+            [("written", piece.messages.len() - rejected), ("rejected", rejected), ("skipped", piece.skipped)]
+        {
+            self.runner.metrics.count(&source.name, outcome, count);
+        }
+        let most_rejected = self.runner.status.lock().record(piece, self.encoder.mapping.absent_fields());
+        if most_rejected <= source.definition().max_rejected {
+            return Ok(());
+        }
+        let (recent, group) = (SourceDefinition::RECENT_MESSAGES, &source.rejected_group);
+        Err(Halt::Stop(format!(
+            "{most_rejected} of the last {recent} messages were rejected: the reasons are in the feature group {group}"
+        )))
+    }
+
+    async fn watch_topic(&self) -> Result<Infallible, Halt> {
+        let (runner, mut samples) = (self.runner, self.runner.member.samples());
+        loop {
+            let (progress, instant) = (runner.status.lock().progress(), runner.context.runtime.instant());
+            samples.changed().await.ok();
+            let Some(sample) = samples.borrow_and_update().clone() else { continue };
+            // The end in an older sample may be before messages that are written.
+            if self.source().is_active() && sample.began_at >= instant {
+                self.check_topic(&sample, &progress)?;
+            }
+            runner.status.lock().observe(&sample);
+        }
+    }
+
+    /// For brokers that have no ids of topics: checks again and again that the topic still has the messages that were written.
+    async fn watch_messages(&self) -> Result<Infallible, Halt> {
+        let (runner, mut earlier) = (self.runner, Vec::new());
+        loop {
+            let present = runner.status.lock().progress().into_values().filter(|it| it.last.is_some()).collect();
+            let checked = std::mem::replace(&mut earlier, present);
+            let (connection, group) = (runner.connection.clone(), runner.group.clone());
+            let topic = self.source().definition().topic.clone();
+            let check =
+                move || check_last_messages(&checked, |starts| Partitions::open(&connection, &group, &topic, starts));
+            runner.context.runtime.blocking(check).await.unwrap_or(Ok(()))?;
+            runner.context.runtime.sleep(if earlier.is_empty() { ADVANCE_INTERVAL } else { RECHECK_INTERVAL }).await;
+        }
+    }
+
+    fn check_topic(&self, sample: &Sample, progress: &BTreeMap<u32, PartitionProgress>) -> Result<(), Halt> {
+        let ids = [&self.source().run().topic_id, &sample.topic_id];
+        if ids[0] != ids[1] && ids.iter().all(|id| !id.is_empty()) {
+            return Err(Halt::Stop(format!(
+                "the topic was deleted and created again: old_id={} new_id={}",
+                ids[0], ids[1]
+            )));
+        }
+        check_partition_count(sample)?;
+        for PartitionProgress { partition, next_offset, .. } in progress.values() {
+            if let Some(end) = sample.ends.get(*partition as usize).filter(|end| *end < next_offset) {
+                return Err(Halt::Stop(format!(
+                    "the topic was created again or has lost messages, because a partition ends before the messages that were \
+                     read: partition={partition} next_offset={next_offset} end_offset={end}"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// Tells the shards how far the partitions are written, so that the next session need not begin earlier.
+    async fn advance(&self) -> Result<Infallible, Halt> {
+        let mut known: BTreeMap<_, _> =
+            self.claim.partitions.iter().map(|(partition, it)| (*partition, it.next_offset())).collect();
+        loop {
+            let progress = self.runner.status.lock().progress();
+            let moved: Vec<_> = progress.values().filter(|it| it.next_offset > known[&it.partition]).copied().collect();
+            match self.claim.advance(moved.clone()).await {
+                Ok(()) if moved.is_empty() => {}
+                Ok(()) => {
+                    known.extend(moved.iter().map(|it| (it.partition, it.next_offset)));
+                    self.runner.member.commit(Vec::from_iter(known.clone()));
+                }
+                Err(error) if error.kind.is_temporary() => tracing::debug!(%error, "the progress is not stored"),
+                Err(error) => return Err(error.into()),
+            }
+            self.runner.context.runtime.sleep(ADVANCE_INTERVAL).await;
+        }
+    }
+}
+
+/// Records in the catalog at which offsets a run begins. The first consumer to do so decides for all.
+async fn fix_start(runner: &Runner, source: &Source) -> Result<Halt, Halt> {
+    let start = SourceStart::parse(&source.run().start)?;
+    let time_ms = if let SourceStart::Time(time_ms) = start { Some(time_ms) } else { None };
+    if time_ms.is_some_and(|time_ms| time_ms > runner.context.runtime.now_millis().cast_signed()) {
+        return Err(
+            Error::new(ErrorKind::Unavailable, format!("the start {} is in the future", source.run().start)).into()
+        );
+    }
+    let sample = runner.member.sample_after(runner.context.runtime.instant(), time_ms).await;
+    check_partition_count(&sample)?;
+    let start_offsets = match (&sample.at_time, start) {
+        (Some((_, offsets)), _) => offsets,
+        (None, SourceStart::End) => &sample.ends,
+        (None, _) => &sample.begins,
+    };
+    let run =
+        SourceRun { start_offsets: start_offsets.clone(), topic_id: sample.topic_id.clone(), ..source.run().clone() };
+    match runner.context.router.record_source_change(source.id, Change::SetStart(run)).await {
+        Err(error) if error.kind != ErrorKind::Conflict => Err(error.into()),
+        _ => Ok(Halt::Changed),
+    }
+}
+
+fn check_partition_count(sample: &Sample) -> Result<(), Halt> {
+    match sample.ends.len() {
+        ..=SOURCE_PARTITIONS_MAX => Ok(()),
+        count => Err(Halt::Stop(format!(
+            "the topic of a source has at most {SOURCE_PARTITIONS_MAX} partitions: count={count}"
+        ))),
+    }
+}
+
+/// How far each partition of a claim is written.
+fn first_progress(run: &SourceRun, claim: &Claim) -> Vec<PartitionProgress> {
+    let first = claim.partitions.iter().map(|(&partition, state)| {
+        let start = run.start_offsets.get(partition as usize).copied().unwrap_or(0).max(state.next_offset());
+        let next_offset = (start..).find(|offset| !state.has_taken(*offset)).expect("few offsets are taken");
+        PartitionProgress { partition, next_offset, last: state.progress.and_then(|it| it.last) }
+    });
+    first.collect()
+}
+
+/// The partition, and the offset at which its reading begins.
+fn first_offset(
+    &PartitionProgress { partition, next_offset, last }: &PartitionProgress,
+    sample: &Sample,
+) -> Result<(u32, u64), Halt> {
+    let unknown =
+        || Error::new(ErrorKind::Unavailable, format!("the brokers do not know a partition: partition={partition}"));
+    match *sample.begins.get(partition as usize).ok_or_else(unknown)? {
+        begin if begin > next_offset => Err(Halt::Stop(format!(
+            "Kafka has deleted messages before they were read: partition={partition} next_offset={next_offset} first_offset={begin}"
+        ))),
+        begin => Ok((partition, last.map(|it| it.offset).filter(|offset| *offset >= begin).unwrap_or(next_offset))),
+    }
+}

@@ -1,0 +1,215 @@
+"""Where a source starts, when it stops, its rejected messages, its definition in files, and its permissions."""
+
+import base64
+import json
+import time
+
+import kafka
+import pytest
+from confluent_kafka import TopicPartition
+from confluent_kafka.admin import NewPartitions
+
+from restores import CONFLICT, IN_USE, INVALID, time_text
+from secured import TIME
+from servers import wait_until
+from source_commands import PATIENCE, Commands, source
+
+FORBIDDEN = 6
+
+
+def group(name):
+    return f"CREATE FEATURE GROUP {name} (id Integral KEY, at Timestamp EVENT TIME, n Integral)"
+
+
+def events(numbers, **more):
+    return [{"id": n % 5, "at": TIME, "n": n, **more} for n in numbers]
+
+
+def test_a_source_starts_where_it_is_told_and_a_reset_reads_again(granary, broker):
+    topic, now = broker.create_topic(), int(time.time())
+    for n in range(4):
+        broker.send(topic, events([n]), timestamp=(now - 40 + 10 * n) * 1_000)
+    starts = {"early": "beginning", "timed": time_text(now - 25), "late": "end"}
+    granary.define(*(f"{group(name)}; {source(name, topic, options=f', start {it!r}')}" for name, it in starts.items()))
+    granary.wait("late")
+    broker.send(topic, events([4]))
+    assert [granary.numbers(name) for name in starts] == [[0, 1, 2, 3, 4], [2, 3, 4], [4]]
+    assert granary.source("pause", "late")["is_settled"]
+    broker.send(topic, events([5]))
+    assert wait_until(lambda: granary.source("describe", "late")["lag_messages"], PATIENCE, "a lag") == 1
+    assert "paused" in granary.run("source", "wait", "late_in", code=CONFLICT)
+    granary.source("resume", "late")
+    assert granary.numbers("late") == [4, 5]
+    granary.source("reset", "late", "--start", time_text(now - 15))
+    assert granary.numbers("late") == [3, 4, 4, 5, 5]
+    granary.define(group("future"), source("future", topic, options=f", start '{time_text(now + 3_600)}'"))
+    granary.wait_for("future", "waiting", "is in the future")
+
+
+def test_the_last_message_of_a_record_wins_with_each_producer_and_compression(granary, broker):
+    topic = broker.create_topic()
+    for index, codec in enumerate(["none", "gzip", "snappy", "lz4", "zstd"]):
+        broker.send(topic, events(range(200 * index, 200 * index + 200)), broker.producer(**{"compression.type": codec}))
+    other = kafka.KafkaProducer(bootstrap_servers=broker.address, compression_type="gzip")
+    for sent in [other.send(topic, json.dumps(it).encode()) for it in events(range(1_000, 2_000))]:
+        sent.get(60)
+    other.close()
+    granary.define(group("ordered"), source("ordered", topic))
+    assert granary.numbers("ordered") == list(range(2_000))
+    assert sorted(row["n"] for row in granary.sql("SELECT n FROM latest(ordered)")) == list(range(1_995, 2_000))
+
+
+def test_aborted_transactions_are_not_read_and_added_partitions_are(granary, broker):
+    topic, producer = broker.create_topic(), broker.producer(**{"transactional.id": f"t{time.time_ns()}"})
+    granary.define(group("committed"), source("committed", topic))
+    producer.init_transactions(60)
+    for n, end in enumerate([producer.commit_transaction, producer.abort_transaction] * 2):
+        producer.begin_transaction()
+        broker.send(topic, events([n]), producer)
+        end(60)
+    assert granary.numbers("committed") == [0, 2]
+    producer.begin_transaction()
+    broker.send(topic, events([5]), producer)
+    broker.send(topic, events([6]))
+    wait_until(lambda: granary.source("describe", "committed")["lag_messages"] == 2, PATIENCE, "the open transaction is a lag")
+    producer.abort_transaction(60)
+    broker.admin.create_partitions([NewPartitions(topic, 2)])[topic].result()
+    broker.send(topic, events([7]), partition=1)
+    assert granary.numbers("committed") == [0, 2, 6, 7]
+
+
+def test_messages_that_kafka_has_deleted_stop_the_source(granary, broker, cluster):
+    topic = broker.create_topic()
+    broker.send(topic, events([0]))
+    granary.define(group("expired"), source("expired", topic))
+    granary.wait("expired")
+    granary.source("pause", "expired")
+    broker.send(topic, events([1, 2, 3]))
+    for deleted in broker.admin.delete_records([TopicPartition(topic, 0, 3)]).values():
+        deleted.result()
+    granary.source("resume", "expired")
+    granary.wait_for("expired", "stopped", "deleted messages before they were read: partition=0 next_offset=1 first_offset=3")
+    assert "the source expired_in is stopped" in granary.run("status", f"--seeds=127.0.0.1:{cluster.router.port + 1}", code=11)
+    wait_until(lambda: cluster.router.samples('granary_source_state{source="expired_in",state="stopped"}') == [1], 30, "the metric")
+    granary.source("reset", "expired", "--start=beginning")
+    assert granary.numbers("expired") == [0, 3]
+
+
+@pytest.mark.parametrize("name, count", [("shorter", 1), ("longer", 5)])
+def test_a_topic_that_was_created_again_stops_the_source(granary, broker, name, count):
+    topic = broker.create_topic()
+    broker.send(topic, events(range(3)))
+    granary.define(group(name), source(name, topic))
+    granary.wait(name)
+    granary.source("pause", name)
+    broker.delete_topic(topic)
+    broker.send(broker.create_topic(name=topic), events(range(10, 10 + count)))
+    granary.source("resume", name)
+    granary.wait_for(name, "stopped", "created again")
+    granary.source("reset", name, "--start=beginning")
+    assert granary.numbers(name) == [0, 1, 2, *range(10, 10 + count)]
+    broker.delete_topic(topic)
+    broker.send(broker.create_topic(name=topic), events(range(20, 50)))
+    granary.wait_for(name, "stopped", "created again")
+
+
+def test_rejected_messages_are_kept_and_replayed_once(granary, broker):
+    topic, long = broker.create_topic(), {"id": 9, "at": TIME, "n": 9, "note": "x" * 300_000}
+    bad = [b"{", b"\xff", None, {"id": 1, "n": 1}, *events([2], n="two"), *events([3, 4], note="new"), long]
+    places = broker.send(topic, [*events([0]), *bad], key=b"key")[1:]
+    granary.define(group("picky"), source("picky", topic))
+    assert granary.numbers("picky") == [0]
+    rejected = granary.rejected("picky")
+    assert [(it["topic"], it["partition"], it["offset"]) for it in rejected] == [(topic, *place) for place in places]
+    for row, reason in zip(rejected, ["JSON", "UTF-8", "no value", '"at"', '"two"', '"note"', '"note"', '"note"'], strict=True):
+        assert reason in row["reason"], row
+    assert rejected[-1]["value_bytes"] == len(json.dumps(long))
+    granary.run("put", "picky", "id=4", f"at={TIME}", "n=44")
+    granary.define(source("picky", topic, rest="AS SELECT *"))
+    for flags, replayed, numbers in [([], 2, [0, 3, 9, 44]), ([], 0, [0, 3, 9, 44]), (["--overwrite"], 1, [0, 3, 4, 9, 44])]:
+        assert granary.source("replay", "picky", *flags)["replayed"] == replayed
+        assert granary.numbers("picky") == numbers
+    assert [it["offset"] for it in granary.rejected("picky")] == [offset for _, offset in places[:5]]
+
+
+def test_a_replay_replaces_earlier_writes_and_no_later_ones(granary, broker):
+    topic, later = broker.create_topic(), "2024-01-02T00:00:00.000000001Z"
+    good = lambda key, n, at=TIME: {"id": key, "at": at, "n": n}
+    bad = lambda *arguments: good(*arguments) | {"note": "new"}
+    broker.send(topic, [
+        good("it's", 1, later), bad("it's", 2, later),  # The last message of its record.
+        bad("b", 3), good("b", 4), good("b", 5, later),  # Corrected, behind a newer event.
+        bad("c", 6), good("c", 7, later),  # Only behind a newer event.
+        bad("d", 8), good("d", 9, later),  # Will be deleted.
+    ])
+    granary.define("CREATE FEATURE GROUP fixed (id String KEY, at String EVENT TIME, n Integral)", source("fixed", topic))
+    granary.wait("fixed")
+    granary.run("delete", "fixed", "d", "--hard", f"--event-time={later}")
+    granary.define(source("fixed", topic, rest="AS SELECT *"))
+    assert granary.source("replay", "fixed")["replayed"] == 2
+    assert [(it["offset"], "--overwrite" in it["reason"]) for it in granary.rejected("fixed")] == [(2, True), (7, True)]
+    assert [it["n"] for it in granary.sql("SELECT n FROM events(fixed) WHERE id <> 'd' ORDER BY n")] == [2, 4, 5, 6, 7]
+
+
+def test_a_message_that_two_runs_have_rejected_is_replayed_once(granary, broker):
+    broker.send(topic := broker.create_topic(), events([1], note="new"))
+    granary.define(group("twice"), source("twice", topic))
+    granary.wait("twice")
+    granary.source("reset", "twice", "--start=beginning")
+    assert granary.numbers("twice") == [] and len(granary.rejected("twice")) == 2
+    granary.define(source("twice", topic, rest="AS SELECT *"))
+    granary.source("replay", "twice")
+    assert granary.numbers("twice") == [1] and granary.rejected("twice") == []
+
+
+def test_too_many_rejected_messages_stop_the_source_and_none_is_lost(granary, broker):
+    topic = broker.create_topic(2)
+    broker.send(topic, [{"id": n, "at": TIME, "n": n, "note": "new"} for n in range(1_200)])
+    granary.define(group("wrong"), source("wrong", topic))
+    granary.wait_for("wrong", "stopped", "of the last 1000 messages were rejected")
+    granary.define(source("wrong", topic, rest="AS SELECT *"))
+    assert granary.source("replay", "wrong")["replayed"] > 500
+    granary.source("resume", "wrong")
+    assert granary.numbers("wrong") == list(range(1_200)) and granary.rejected("wrong") == []
+
+
+def test_files_describe_a_source(granary, tmp_path):
+    granary.define(group("filed"), source("filed", "absent", fields="(m Integral)", rest="AS SELECT *, m + 1 AS n WHERE m > 0"))
+    granary.wait_for("filed", "waiting", "the topic absent does not exist")
+    granary.run("export", tmp_path / "all")
+    granary.run("plan", tmp_path / "all")
+    (file,) = [it for it in tmp_path.rglob("*.sql") if "SOURCE filed_in" in it.read_text()]
+    text = file.read_text()
+    file.write_text(text.replace("m + 1", "m + 2"))
+    assert "the feature n" in granary.run("plan", tmp_path / "all", code=10)
+    file.write_text(text.replace("'absent'", "'other'"))
+    assert "topic" in granary.run("apply", tmp_path / "all", code=INVALID)
+    assert "filed_in" in granary.run("feature-group", "delete", "filed", code=IN_USE)
+    file.unlink()
+    granary.run("apply", tmp_path / "all", "--prune")
+    assert "filed_in" not in str(granary.run("source", "list") + granary.run("feature-group", "list"))
+
+
+def test_a_source_needs_its_connection_and_every_feature(granary, broker, cluster):
+    topic, alice = broker.create_topic(), Commands(cluster, cluster.add_key("alice"))
+    broker.send(topic, [b"private"])
+    granary.define(group("guarded"))
+
+    def forbid(scope):
+        text = "permit (principal, action, resource);" + (f"forbid (principal, {scope});" if scope else "")
+        cluster.router.client(cluster.admin).call("PutPolicy", name="test", text=text)
+
+    connection, feature = 'action, resource == Connection::"prod"', 'action, resource == Feature::"guarded/n"'
+    for scope in [connection, feature, 'action == Action::"PutRecord", resource == FeatureGroup::"guarded"']:
+        forbid(scope)
+        alice.define(source("guarded", topic), code=FORBIDDEN)
+    forbid(None)
+    alice.define(source("guarded", topic))
+    alice.wait("guarded")
+    assert base64.b64encode(b"private").decode() in str(alice.run("scan", "guarded_in_rejected"))
+    for scope in [connection, feature]:
+        forbid(scope)
+        for command in ("pause", "replay", "delete"):
+            alice.run("source", command, "guarded_in", code=FORBIDDEN)
+        alice.run("scan", "guarded_in_rejected", code=FORBIDDEN)
+        alice.run("sql", "SELECT value FROM guarded_in_rejected", code=FORBIDDEN)

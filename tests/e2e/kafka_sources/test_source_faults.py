@@ -1,0 +1,162 @@
+"""Each message takes effect once, while consumers, nodes and brokers fail, and through a restore to other shards.
+
+The oracle is the list of what the producer has sent. The tests run in order.
+"""
+
+import collections
+import concurrent.futures
+import contextlib
+import itertools
+import os
+import threading
+import types
+
+import pytest
+
+from brokers import Broker, MockCluster, write_connections
+from restores import Sites, kill, start
+from servers import paused, wait_until
+from source_commands import PATIENCE, Commands, source
+
+PARTITIONS, CARDS = 4, 12
+DEFINITIONS = """CREATE FEATURE GROUP payments (card Integral KEY, n Integral);
+    CREATE FEATURE VIEW cards AS
+    SELECT card, count(*) OVER last ('1d') AS events, sum(n) OVER last ('1d') AS total FROM payments GROUP BY card"""
+
+
+class Producer:
+    """The group has no event time. So the order of the messages decides what is served, and a window counts a repeated write."""
+
+    def __init__(self, brokers):
+        self.brokers, self.topic = brokers, brokers.create_topic(PARTITIONS)
+        self.client, self.numbers = brokers.producer(**{"enable.idempotence": True}), itertools.count()
+        self.good, self.early, self.broken = [], {}, set()
+
+    def send(self, rounds=1):
+        """One message in ten has a field that the source does not know yet, or is no JSON."""
+        for partition in [*range(PARTITIONS)] * rounds:
+            cards = range(partition, CARDS, PARTITIONS)
+            values = [{"card": cards[n % len(cards)], "n": n} for n in itertools.islice(self.numbers, 19)]
+            early = values.pop() | {"card": CARDS + partition, "note": "new"}
+            *_, early_place, broken_place = self.brokers.send(self.topic, [*values, early, b"{"], self.client, partition=partition)
+            self.good += values
+            self.early[early_place] = early
+            self.broken.add(broken_place)
+
+    @contextlib.contextmanager
+    def sending(self):
+        def run():
+            while not stop.wait(0.5):
+                self.send()
+
+        stop = threading.Event()
+        with concurrent.futures.ThreadPoolExecutor(1) as pool:
+            running = pool.submit(run)
+            try:
+                yield
+            finally:
+                stop.set()
+            running.result()
+
+    def check(self, site):
+        granary = Commands(site)
+        assert granary.numbers("payments") == sorted(it["n"] for it in self.good)
+        rejected = granary.sql('SELECT "partition", "offset" FROM latest(payments_in_rejected)')
+        assert sorted((it["partition"], it["offset"]) for it in rejected) == sorted([*self.early, *self.broken])
+        numbers, served = collections.defaultdict(list), {}
+        for value in sorted(self.good, key=lambda it: it["n"]):
+            numbers[value["card"]].append(value["n"])
+        granary.run("feature-view", "wait", "cards")
+        for card in numbers:
+            features = {it["name"]: it["value"] for group in ("payments", "cards") for it in site.get(group, card)["record"]}
+            served[card] = tuple(int(*features[name].values()) for name in ("n", "events_1d", "total_1d"))
+        assert served == {card: (it[-1], len(it), sum(it)) for card, it in numbers.items()}
+        copy = granary.run("tail", "payments", "--from-beginning", "--until-caught-up")
+        assert sorted(it["n"] for it in copy) == sorted(it["n"] for it in self.good)
+
+
+@pytest.fixture(scope="module")
+def story(tmp_path_factory):
+    directory = tmp_path_factory.mktemp("faults")
+    with Broker(directory) if "GRANARY_BROKERS" in os.environ else MockCluster() as brokers, Sites(directory) as sites:
+        # The mock cluster takes as long as a session's timeout for each rebalance. Kafka accepts no less than 6 s.
+        prod = {"brokers": [brokers.address], 'librdkafka."session.timeout.ms"': "3000" if isinstance(brokers, MockCluster) else "6000"}
+        settings = {"kafka.connections": write_connections(directory / "connections.toml", prod=prod)}
+        story = types.SimpleNamespace(brokers=brokers, sites=sites, settings=settings, producer=Producer(brokers))
+        story.site = sites("first", nodes=3, shards=12, settings=settings).start().connect()
+        story.site.settings["kafka.query_service"] = story.site.query.address
+        story.granary = Commands(story.site)
+        story.granary.define(DEFINITIONS, source("payments", story.producer.topic))
+        story.consumers = [story.site.add("consumer") for _ in range(2)]
+        yield story
+
+
+def partitions_of(consumer):
+    return sum(consumer.samples("granary_source_partitions"))
+
+
+def wait_for_writes(consumers):
+    """Waits until these consumers have all partitions, and each of them has written more."""
+    written = lambda consumer: sum(consumer.samples('granary_source_messages_total{outcome="written"'))
+    wait_until(lambda: all(partitions_of(it) == PARTITIONS / len(consumers) for it in consumers), PATIENCE, "a rebalance", pause=0.2)
+    for consumer, before in [(it, written(it)) for it in consumers]:
+        wait_until(lambda: written(consumer) > before, PATIENCE, "more writes", pause=0.2)
+
+
+def fail_brokers(story):
+    brokers, granary = story.brokers, story.granary
+    for broker in brokers.BROKERS:
+        brokers.call("broker_set_down", broker)
+    granary.wait_for("payments", "waiting", "Kafka")
+    for broker in brokers.BROKERS:
+        brokers.call("broker_set_up", broker)
+    for partition in range(PARTITIONS):
+        brokers.call("partition_set_leader", story.producer.topic.encode(), partition, 1)
+
+
+def test_consumers_nodes_and_brokers_fail(story):
+    (first, second), granary = story.consumers, story.granary
+    granary.wait_for("payments", "waiting", "consumer")
+    start(first, second)
+    with story.producer.sending():
+        wait_for_writes([first, second])
+        kill(first, story.site.nodes[0])
+        wait_for_writes([second])
+        start(first, story.site.nodes[0])
+        wait_for_writes([first, second])
+        with paused(second):
+            wait_for_writes([first])
+        wait_for_writes([first, second])
+        if isinstance(story.brokers, MockCluster):
+            fail_brokers(story)
+        wait_for_writes([first, second])
+    story.producer.check(story.site)
+
+
+def test_a_replay_survives_its_consumer(story):
+    producer, granary = story.producer, story.granary
+    producer.send(rounds=25)
+    granary.wait("payments")
+    granary.define(source("payments", producer.topic, rest="AS SELECT *"))
+    story.site.call("ReplaySource", name="payments_in")
+    is_replaying = lambda: any(it.samples('granary_source_messages_total{outcome="replayed"') for it in story.consumers)
+    wait_until(is_replaying, PATIENCE, "the replay has begun", pause=0.01)
+    kill(*story.consumers)
+    story.consumers[0].start()
+    replay = wait_until(lambda: (it := granary.source("describe", "payments")["replay"])["is_done"] and it, PATIENCE, "the replay")
+    assert replay["still_rejected"] == len(producer.broken)
+    producer.good, producer.early = producer.good + [*producer.early.values()], {}
+    granary.define(source("payments", producer.topic))
+    producer.check(story.site)
+
+
+def test_a_restore_to_other_shards_reads_the_lost_messages_again(story):
+    old, new = story.site, story.sites("second", settings=story.settings).await_restore()
+    with story.producer.sending():
+        old.wait_for_backup()
+        kill(old.compactor)
+        wait_for_writes(story.consumers[:1])
+        kill(*old.processes, *story.consumers)
+    assert new.restore("--yes", "--shard-count=5")["proof"]["shards"] == 5
+    new.serve().add("consumer").start()
+    story.producer.check(new)
