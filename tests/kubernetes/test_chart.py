@@ -4,6 +4,7 @@ import json
 import re
 import shutil
 import subprocess
+import tomllib
 
 import pytest
 import yaml
@@ -14,7 +15,14 @@ from deployment import granary_binary
 
 TOOLS = Cluster()
 ROLE = {"eks.amazonaws.com/role-arn": "arn:aws:iam::000000000000:role/granary"}
+CONNECTION = {
+    "brokers": ["kafka-0:9093", "kafka-1:9093"], "tls": True, "ca_file": "/etc/granary/kafka-secrets/kafka.ca/ca.crt",
+    "sasl_mechanism": "PLAIN", "username": "granary", "password": "file:/etc/granary/kafka-secrets/kafka-user/password",
+    "librdkafka": {"session.timeout.ms": "20000"},
+}
+KAFKA = {"kafka.connections.prod": CONNECTION, "kafka.existingSecrets": ["kafka.ca", "kafka-user"]}
 PRODUCTION = {
+    **KAFKA,
     "objectStore.url": "s3://lake/granary", "auth.existingSecret": "keys", "tls.enabled": True,
     "auth.issuers.okta": {"issuer": "https://example.org", "audience": "granary"},
     "cluster.replicas": 5, "nodes.count": 6, "nodes.zones.enabled": True, "nodes.antiAffinity": "required",
@@ -76,7 +84,8 @@ def config_of(workload):
 
 
 def test_only_the_pods_that_store_records_get_the_wrapping_key():
-    objects = render(TOOLS, {**RESTORE, "encryption.existingSecret": "wrapping", "encryption.kmsKeyId": "alias/a"})
+    objects = render(TOOLS, {**RESTORE, **KAFKA, "encryption.existingSecret": "wrapping",
+                             "encryption.kmsKeyId": "alias/a"})
     having = set()
     for workload in [it for it in objects.values() if "template" in it.get("spec", {})]:
         pod = json.dumps(pod_of(workload))
@@ -86,8 +95,38 @@ def test_only_the_pods_that_store_records_get_the_wrapping_key():
     assert "ENCRYPTION" not in json.dumps(render(TOOLS, {}))
 
 
-def test_lint():
-    helm(TOOLS, "lint", "--strict", CHART)
+def test_consumers_run_only_with_connections(production):
+    without = render(TOOLS, {"monitoring.serviceMonitor.enabled": True, "kafka.existingSecrets": ["kafka-user"]})
+    assert not re.search("consumer|kafka", json.dumps(without), re.IGNORECASE)
+    assert {name for name, it in production.items() if re.search("consumer|kafka", json.dumps(it), re.IGNORECASE)} == {
+        "ConfigMap/granary-kafka",
+        *(f"{kind}/granary-consumer" for kind in ("Deployment", "PodDisruptionBudget", "ServiceAccount")),
+    }
+
+
+def test_consumers_get_the_connections_and_their_secrets(production):
+    consumers, files = production["Deployment/granary-consumer"], production["ConfigMap/granary-kafka"]["data"]
+    assert tomllib.loads(files["connections.toml"]) == {"prod": CONNECTION}
+    assert config_of(consumers)["kafka"]["connections"] == "/etc/granary/kafka/connections.toml"
+    volumes = {it["name"]: it for it in pod_of(consumers)["volumes"]}
+    mounted = {it["mountPath"]: volumes[it["name"]] for it in pod_of(consumers)["containers"][0]["volumeMounts"]}
+    assert mounted["/etc/granary/kafka"]["configMap"] == {"name": "granary-kafka"}
+    for name in KAFKA["kafka.existingSecrets"]:
+        assert mounted[f"/etc/granary/kafka-secrets/{name}"]["secret"] == {"secretName": name}
+    # Otherwise a change of the connections would restart the pods, or never reach them.
+    changed = render(TOOLS, {**PRODUCTION, "kafka.connections.other.brokers": ["other:9092"]})
+    assert changed["Deployment/granary-consumer"] == consumers and "subPath" not in json.dumps(consumers)
+
+
+def test_a_password_in_the_values_is_refused_and_not_shown():
+    with pytest.raises(HelmError, match="prod.password must be a reference") as refusal:
+        render(TOOLS, {"kafka.connections.prod": {**CONNECTION, "password": "hunter2"}})
+    assert "hunter2" not in str(refusal.value)
+
+
+@pytest.mark.parametrize("values", [{}, KAFKA])
+def test_lint(values):
+    helm(TOOLS, "lint", "--strict", CHART, values=values)
 
 
 @pytest.mark.parametrize("values, message", [
@@ -98,6 +137,8 @@ def test_lint():
     ({"routers.probes.readiness.period": 1}, "'periodSeconds'"),
     ({"nodes.probes.liveness.timeoutSeconds": 0}, "minimum"),
     ({"nodes.count": 2}, "minimum"),
+    ({"kafka.connections.prod.broker": ["kafka:9092"]}, "'brokers'"),
+    ({"kafka.connections.prod": {**CONNECTION, "key_file": "/tls.key"}}, "certificate_file"),
     ({"cluster.replicas": 5}, "at least cluster.replicas"),
     ({"restore.confirm": 1}, "needs restore.name"),
     ({**RESTORE, "restore.confirm": 2}, "a later revision"),
@@ -169,7 +210,7 @@ def test_the_binary_reads_the_configuration_of_a_restore(restoring):
 
 def test_a_restore_salvages_and_replaces_all_pods(production, restoring):
     assert not jobs_of(production) and "StatefulSet/granary-node" not in restoring
-    for name in [f"Deployment/granary-{role}" for role in ("router", "compactor", "query", "controller")]:
+    for name in [f"Deployment/granary-{role}" for role in ("router", "compactor", "query", "consumer", "controller")]:
         assert "granary-node-r1-0.granary-node.default" in json.dumps(pod_of(restoring[name]))
     assert [it["resourceNames"] for it in restoring["Role/granary-controller"]["rules"][:2]] == [["granary-node-r1"]] * 2
     assert "PodDisruptionBudget/granary-node-r1" in restoring

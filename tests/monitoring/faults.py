@@ -122,6 +122,18 @@ def test_dead_compactor(cluster, fires, undo):
         fires("ChangeLogFilling", "ChangeLogFull")
 
 
+def test_dead_consumer(cluster, fires, undo):
+    cluster.kill("consumer")
+    undo(cluster.start, "consumer")
+    fires("ComponentAbsent")
+
+
+def test_unreachable_brokers_until_the_source_is_paused(cluster, fires, undo):
+    cluster.create_source("users_in")
+    undo(cluster.command, "source", "pause", "users_in")
+    fires("SourceLagging")
+
+
 def test_frozen_compactor(cluster, fires, undo):
     cluster.processes["compactor"].send_signal(signal.SIGSTOP)
     undo(cluster.processes["compactor"].send_signal, signal.SIGCONT)

@@ -305,3 +305,83 @@ tests:
         eval_time: 40m
         exp_samples: []
       - {expr: *SkewNotMeasured, eval_time: 75m, exp_samples: [{value: 1}]}
+
+  - name: a stopped source with a growing lag, until it is resumed
+    interval: 1m
+    input_series:
+      - series: granary_source_state{job="granary", source="payments_in", state="stopped"}
+        values: 0 1x10 0
+      - series: granary_source_state{job="granary", source="payments_in", state="running"}
+        values: 1 0x10 1
+      - series: granary_source_lag_seconds{job="granary", source="payments_in"}
+        values: 0+60x12
+    promql_expr_test:
+      - expr: &SourceStopped count(ALERTS{alertname="GranarySourceStopped", alertstate="firing"})
+        eval_time: 0m
+        exp_samples: []
+      - {expr: *SourceStopped, eval_time: 2m, exp_samples: [{value: 1}]}
+      - {expr: 'count(ALERTS{alertname="GranarySourceLagging"})', eval_time: 11m, exp_samples: []}
+      - {expr: *SourceStopped, eval_time: 12m, exp_samples: []}
+
+  - name: one of two consumers falls behind with a lag that flaps, and catches up
+    interval: 1m
+    input_series:
+      - series: granary_source_state{job="granary", source="payments_in", instance="a", state="running"}
+        values: 1x12
+      - series: granary_source_state{job="granary", source="payments_in", instance="b", state="running"}
+        values: 1x12
+      - series: granary_source_lag_seconds{job="granary", source="payments_in", instance="a"}
+        values: 1 90 50 90 50 90 50 90 1x4
+      - series: granary_source_partitions{job="granary", source="payments_in", instance="a"}
+        values: 1x12
+      - series: granary_source_partitions{job="granary", source="payments_in", instance="b"}
+        values: 0x12
+    promql_expr_test:
+      - expr: &SourceLagging count(ALERTS{alertname="GranarySourceLagging", alertstate="firing"})
+        eval_time: 5m
+        exp_samples: []
+      - {expr: *SourceLagging, eval_time: 7m, exp_samples: [{value: 1}]}
+      - {expr: *SourceLagging, eval_time: 11m, exp_samples: []}
+
+  - name: a source waits for the brokers, and is then paused while its lag grows
+    interval: 1m
+    input_series:
+      - series: granary_source_state{job="granary", source="payments_in", state="waiting"}
+        values: 1x6 0x13
+      - series: granary_source_state{job="granary", source="payments_in", state="paused"}
+        values: 0x6 1x13
+      - series: granary_source_lag_seconds{job="granary", source="payments_in"}
+        values: 0x6 60+60x13
+    promql_expr_test:
+      - {expr: *SourceLagging, eval_time: 4m, exp_samples: []}
+      - {expr: *SourceLagging, eval_time: 6m, exp_samples: [{value: 1}]}
+      - {expr: *SourceLagging, eval_time: 7m, exp_samples: []}
+      - {expr: *SourceLagging, eval_time: 20m, exp_samples: []}
+
+  - name: no consumer gets a partition of a source
+    interval: 1m
+    input_series:
+      - series: granary_source_state{job="granary", source="payments_in", state="running"}
+        values: 1x7
+      - series: granary_source_partitions{job="granary", source="payments_in"}
+        values: 0x6 3
+    promql_expr_test:
+      - {expr: *SourceLagging, eval_time: 6m, exp_samples: [{value: 1}]}
+      - {expr: *SourceLagging, eval_time: 7m, exp_samples: []}
+
+  - name: messages are rejected before the first scrape, and one more after an hour
+    interval: 1m
+    input_series:
+      - series: granary_source_messages_total{job="granary", source="payments_in", outcome="rejected"}
+        values: 3x59 4x40
+      - series: granary_source_messages_total{job="granary", source="clicks_in", outcome="rejected"}
+        values: 0x100
+      - series: granary_source_messages_total{job="granary", source="clicks_in", outcome="skipped"}
+        values: 0+10x100
+    promql_expr_test:
+      - expr: &SourceRejectsMessages count(ALERTS{alertname="GranarySourceRejectsMessages", alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{value: 1}]
+      - {expr: *SourceRejectsMessages, eval_time: 35m, exp_samples: []}
+      - {expr: *SourceRejectsMessages, eval_time: 61m, exp_samples: [{value: 1}]}
+      - {expr: *SourceRejectsMessages, eval_time: 95m, exp_samples: []}

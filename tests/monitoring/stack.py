@@ -22,8 +22,10 @@ from servers import ROOT, Process, binary, free_ports
 CHART = ROOT / "deploy/helm/granary"
 GRANARY = binary()
 NODES = ["node-1", "node-2", "node-3"]
-PROCESSES = [*NODES, "router", "compactor", "query"]
+PROCESSES = [*NODES, "router", "compactor", "query", "consumer"]
 JOB = "test/granary"
+# Nothing listens on this port.
+KAFKA = {"connections": {"unreachable": {"brokers": ["127.0.0.1:1"]}}}
 
 
 def eventually(condition, timeout=150):
@@ -58,7 +60,7 @@ def of_kind(documents, kind):
 def shortened_rules():
     """The chart's rules, with a second for each minute. A window still has ten scrapes."""
     freshness = {"objectiveSeconds": 10, "maxAgeSeconds": {"users": 20}}
-    values = {"monitoring": {"prometheusRule": {"enabled": True}, "freshness": freshness}}
+    values = {"kafka": KAFKA, "monitoring": {"prometheusRule": {"enabled": True}, "freshness": freshness}}
     rules = of_kind(render(CHART, values), "PrometheusRule")[0]["spec"]
 
     def minutes(text):
@@ -79,6 +81,8 @@ class Cluster(contextlib.ExitStack):
         self.directory, self.processes = directory, {}
         self.secret, self.keys = secrets.token_hex(20), itertools.count()
         self.replace("keys", f"ADMIN {self.secret} admin\nCLUSTER {secrets.token_hex(20)} cluster\n")
+        (connections,) = of_kind(render(CHART, {"kafka": KAFKA}), "ConfigMap")
+        self.replace("connections.toml", connections["data"]["connections.toml"])
         for name in ("ca.key", "tls.key"):
             self.openssl(f"genpkey -algorithm EC -pkeyopt ec_paramgen_curve:P-256 -out {name}")
         self.openssl("req -x509 -key ca.key -subj /CN=test -days 365 -addext keyUsage=keyCertSign -out ca.crt")
@@ -154,6 +158,11 @@ class Cluster(contextlib.ExitStack):
     def create_group(self, name):
         features = ["--record-identifier=id", "--event-time=time", "--feature=v:String"]
         self.command("feature-group", "create", name, *features)
+
+    def create_source(self, name):
+        """A source that waits for its brokers. A new cluster refuses definitions until its version has risen."""
+        sql = f"CREATE SOURCE {name} INTO users FROM KAFKA (connection 'unreachable', topic 'users', format 'json')"
+        eventually(lambda: self.command("define", sql))
 
     def request(self, method, path, body=None, to="router", secret=None):
         key = base64.b64encode(f"ADMIN:{secret or self.secret}".encode()).decode()

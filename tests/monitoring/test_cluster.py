@@ -19,6 +19,11 @@ def view(cluster, producer):
 
 
 @pytest.fixture(scope="module")
+def source(cluster, producer):
+    cluster.create_source("users_in")
+
+
+@pytest.fixture(scope="module")
 def model(cluster, view):
     """A feature service with a baseline, with enough later puts for a verdict, and enough logged answers for a share of skew."""
     rows = cluster.directory / "shops.csv"
@@ -35,7 +40,7 @@ def model(cluster, view):
     cluster.command("feature-service", "skew", "model", to="query")
 
 
-def test_every_panel_has_data(cluster, view, prometheus):
+def test_every_panel_has_data(cluster, view, source, prometheus):
     def all_have_data():
         cluster.command("sql", "SELECT 1", to="query")
         # faults.py checks these.
@@ -45,7 +50,7 @@ def test_every_panel_has_data(cluster, view, prometheus):
     eventually(all_have_data)
 
 
-def test_rules_are_evaluated_and_their_metrics_exist(view, model, prometheus):
+def test_rules_are_evaluated_and_their_metrics_exist(view, model, source, prometheus):
     used = set(re.findall(r"([\w:]+){", (CHART / "alerts/rules.yaml").read_text()))
     # The controller runs only in Kubernetes.
     used = {name for name in used if not name.startswith("granary_controller_")}
@@ -56,6 +61,8 @@ def test_rules_are_evaluated_and_their_metrics_exist(view, model, prometheus):
         assert prometheus.value('count(granary_jobs_view_repairs_total{outcome="failed"})') == 1
         assert prometheus.value('sum(granary_node_view_unready_shards{feature_group="visits"})') == 0
         assert prometheus.value('max(granary_jobs_scheduled_view_period_seconds{view="totals@1"})') == 86400
+        assert prometheus.value('granary_source_state{source="users_in", state="waiting"}') == 1
+        assert prometheus.value('granary_source_messages_total{source="users_in", outcome="rejected"}') == 0
         return True
 
     eventually(all_exist)

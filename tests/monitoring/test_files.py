@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 import yaml
-from stack import CHART, JOB, ROOT, of_kind, render, run
+from stack import CHART, JOB, KAFKA, ROOT, of_kind, render, run
 
 HERE = Path(__file__).parent
 
@@ -58,9 +58,18 @@ def test_values_reach_the_rules():
         render(CHART, values)
 
 
+@pytest.mark.parametrize("values, expected", [
+    ({}, False), ({"kafka": KAFKA}, True), ({"kafka": KAFKA, "consumers": {"count": 0}}, False),
+])
+def test_consumers_are_missed_only_if_the_chart_runs_them(values, expected):
+    (rules,) = of_kind(render(CHART, {**values, "monitoring": {"prometheusRule": {"enabled": True}}}), "PrometheusRule")
+    absent = f'or absent(granary_build_info{{job="{JOB}", component="consumer"}})'
+    assert (absent in alerts_of(rules["spec"])["GranaryComponentAbsent"]["expr"]) == expected
+
+
 def test_the_service_monitor_and_the_jobs_refer_to_what_the_chart_creates():
     on = {"enabled": True}
-    objects = render(CHART, {"tls": on, "monitoring": {"serviceMonitor": on, "dashboards": on}})
+    objects = render(CHART, {"tls": on, "kafka": KAFKA, "monitoring": {"serviceMonitor": on, "dashboards": on}})
     named = {(one["kind"], one["metadata"]["name"]): one for one in objects}
     assert len([json.loads(text) for text in named["ConfigMap", "granary-dashboards"]["data"].values()]) == 5
 
@@ -70,7 +79,7 @@ def test_the_service_monitor_and_the_jobs_refer_to_what_the_chart_creates():
     monitor = named["ServiceMonitor", "granary"]["spec"]
     pods = [one["spec"]["template"] for one in objects if one["kind"] in ("Deployment", "StatefulSet")]
     services = selected(of_kind(objects, "Service"), monitor["selector"]["matchLabels"])
-    assert len(services) == 5
+    assert len(services) == 6
     for service in services:
         (pod,) = selected(pods, service["selector"])
         assert service["ports"][0]["targetPort"] in [port["name"] for port in pod["containers"][0]["ports"]]

@@ -22,7 +22,7 @@ cluster:
 # Keys of docs/reference/config.md for all processes, such as {log: {format: json}}. Each component has `config`, too.
 config: {}
 
-# Besides what is listed, nodes, routers, compactors, query and controller each accept:
+# Besides what is listed, nodes, routers, compactors, query, consumers and controller each accept:
 #   imageTag, config, env, volumes, volumeMounts, podLabels, podAnnotations, nodeSelector, tolerations, affinity,
 #   topologySpreadConstraints, priorityClassName, serviceAccount.name (an existing one), serviceAccount.annotations,
 #   probes.{liveness,readiness,startup}.{initialDelaySeconds,periodSeconds,timeoutSeconds,failureThreshold}
@@ -79,6 +79,23 @@ query:
   disruptionBudget: {enabled: true, maxUnavailable: 1}
   service: {type: ClusterIP, annotations: {}}
   ingress: {className: "", httpHost: "", grpcHost: "", tlsSecret: "", annotations: {}, grpcAnnotations: {}}
+
+# They read the topics of sources, and run only with `kafka.connections`.
+consumers:
+  # They divide the partitions of each topic between them.
+  count: 2
+  # Each consumer needs about 30 MB for each source.
+  resources:
+    requests: {cpu: 250m, memory: 512Mi}
+    limits: {memory: 512Mi}
+  disruptionBudget: {enabled: true, maxUnavailable: 1}
+
+kafka:
+  # The Kafka clusters that sources can name, with the keys of docs/guides/kafka.md, such as
+  # {prod: {brokers: ["kafka:9092"]}}. They are stored in a ConfigMap, and a change restarts no pod.
+  connections: {}
+  # Names of secrets with passwords and certificates. Each entry is the file /etc/granary/kafka-secrets/NAME/ENTRY.
+  existingSecrets: []
 
 controller:
   resources:

@@ -14,6 +14,7 @@ groups:
           summary: "Prometheus cannot scrape the {{ $labels.component }} {{ $labels.instance }}."
           runbook_url: docs/operations/runbooks/GranaryProcessDown.md
       - alert: GranaryComponentAbsent
+        # The chart adds the component consumer if it runs consumers.
         expr: |
           absent(granary_build_info{job="granary", component="node"})
           or absent(granary_build_info{job="granary", component="router"})
@@ -397,6 +398,42 @@ groups:
         annotations:
           summary: "The runs of the view {{ $labels.view }} fail or are late."
           runbook_url: docs/operations/runbooks/GranaryScheduledViewLate.md
+
+  - name: granary-sources
+    rules:
+      - alert: GranarySourceStopped
+        expr: max by (job, source) (granary_source_state{job="granary", state="stopped"}) == 1
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "The source {{ $labels.source }} is stopped, and does not continue by itself."
+          runbook_url: docs/operations/runbooks/GranarySourceStopped.md
+      - alert: GranarySourceLagging
+        # A consumer knows no lag without the brokers, or without partitions.
+        expr: |
+          (
+            max by (job, source) (max_over_time(granary_source_lag_seconds{job="granary"}[2m])) > 60
+            or max by (job, source) (max_over_time(granary_source_state{job="granary", state="waiting"}[2m])) == 1
+            or sum by (job, source) (granary_source_partitions{job="granary"}) == 0
+          )
+          and on (job, source) granary_source_state{job="granary", state=~"running|waiting"} == 1
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "The source {{ $labels.source }} is over a minute behind its topic, or cannot read it."
+          runbook_url: docs/operations/runbooks/GranarySourceLagging.md
+      - alert: GranarySourceRejectsMessages
+        # Messages that are rejected before the first scrape are no increase.
+        expr: |
+          count by (job, source) (
+            increase(granary_source_messages_total{job="granary", outcome="rejected"}[30m]) > 0
+            or granary_source_messages_total{job="granary", outcome="rejected"} > 0
+            unless last_over_time(granary_source_messages_total{job="granary", outcome="rejected"}[1h] offset 30m)
+          )
+        labels: {severity: warning}
+        annotations:
+          summary: "The source {{ $labels.source }} has rejected messages in the last half hour."
+          runbook_url: docs/operations/runbooks/GranarySourceRejectsMessages.md
 
   - name: granary-security
     rules:

@@ -128,6 +128,16 @@ ONLINE = [
     graph(
         "Failing scheduled views", "short", f"topk(20, {gauge('max', 'granary_jobs_scheduled_view_failing', 'view')})"
     ),
+    graph("Sources by state", "short", f"sum by (state) ({gauge('max', 'granary_source_state', 'source, state')})"),
+    graph("Lag, slowest sources", "s", f"topk(20, {gauge('max', 'granary_source_lag_seconds', 'source')})"),
+    graph(
+        "Lag in messages, slowest sources",
+        "short",
+        f"topk(20, {gauge('sum', 'granary_source_lag_messages', 'source')})",
+    ),
+    graph("Messages, busiest sources", "ops", f"topk(20, {rate('granary_source_messages_total', 'source, outcome')})"),
+    graph("Partitions by consumer", "short", gauge("sum", "granary_source_partitions", "instance")),
+    graph("Buffered messages by consumer", "bytes", gauge("sum", "granary_source_buffered_bytes", "instance")),
 ]
 CONSENSUS = [
     LEADERLESS,

@@ -18,8 +18,8 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | replace "+" "_" }}
 {{- end }}
 
 {{/*
-Selects the pods of a component: (list $ "node"). Routers serve metrics on their port `api`; node, compactor, query and
-controller on their port `metrics`.
+Selects the pods of a component: (list $ "node"). Routers serve metrics on their port `api`; the other components
+on their port `metrics`.
 */}}
 {{- define "granary.componentLabels" -}}
 {{ include "granary.selectorLabels" (first .) }}

@@ -83,6 +83,10 @@ query:
   listen: "0.0.0.0:7462"
   spill_limit: {{ .Values.query.spill.sizeGi }}GiB
   workers: ["{{ include "granary.fullname" . }}-workers.{{ .Release.Namespace }}.svc.{{ .Values.clusterDomain }}:7462"]
+{{- else if eq $role "consumer" }}
+kafka:
+  connections: /etc/granary/kafka/connections.toml
+  query_service: {{ include "granary.fullname" . }}-query.{{ .Release.Namespace }}.svc:7462
 {{- end }}
 {{- if has $role (list "router" "compactor" "query") }}
 {{- $store := .Values.objectStore }}
@@ -279,6 +283,13 @@ spec:
         {{- if $hasZone }}
         - {name: zone, mountPath: /etc/granary/zone}
         {{- end }}
+        {{- if eq $role "consumer" }}
+        {{- /* Without subPath, so that Kubernetes updates the files of a running pod. */}}
+        - {name: kafka, mountPath: /etc/granary/kafka}
+        {{- range $number, $secret := .Values.kafka.existingSecrets }}
+        - {name: kafka-secret-{{ $number }}, mountPath: /etc/granary/kafka-secrets/{{ $secret }}}
+        {{- end }}
+        {{- end }}
         {{- if eq $role "node" }}
         - {name: data, mountPath: /data}
         {{- else if $spill }}
@@ -301,6 +312,12 @@ spec:
     {{- end }}
     {{- if $hasZone }}
     - {name: zone, emptyDir: {}}
+    {{- end }}
+    {{- if eq $role "consumer" }}
+    - {name: kafka, configMap: {name: {{ include "granary.fullname" . }}-kafka}}
+    {{- range $number, $secret := .Values.kafka.existingSecrets }}
+    - {name: kafka-secret-{{ $number }}, secret: {secretName: {{ quote $secret }}}}
+    {{- end }}
     {{- end }}
     {{- with $spill }}
     {{- /* With room to spare, a query fails at its limit before the pod is evicted. */}}

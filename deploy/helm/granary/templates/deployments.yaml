@@ -1,5 +1,7 @@
-{{- range $role, $values := dict "router" .Values.routers "compactor" .Values.compactors "query" .Values.query
+{{- $components := dict "router" .Values.routers "compactor" .Values.compactors "query" .Values.query
       "controller" .Values.controller }}
+{{- if (.Values.kafka).connections }}{{ $_ := set $components "consumer" .Values.consumers }}{{ end }}
+{{- range $role, $values := $components }}
 ---
 apiVersion: apps/v1
 kind: Deployment

@@ -3,7 +3,9 @@
 {{- $job := $monitoring.job | default (printf "%s/%s" .Release.Namespace $name) }}
 
 {{- if $monitoring.serviceMonitor.enabled }}
-{{- range $component := list "node" "router" "compactor" "query" "controller" }}
+{{- $components := list "node" "router" "compactor" "query" "controller" }}
+{{- if (.Values.kafka).connections }}{{ $components = append $components "consumer" }}{{ end }}
+{{- range $component := $components }}
 ---
 # Only for discovery, so that each pod is scraped once, whichever other services it is in.
 apiVersion: v1
@@ -71,6 +73,9 @@ spec:
     {{- range (fromYaml $text).groups }}
     {{- $rules := list }}
     {{- range .rules }}
+    {{- if and (eq (.alert | default "") "GranaryComponentAbsent") ($.Values.kafka).connections $.Values.consumers.count }}
+    {{- $_ := set . "expr" (printf "%sor absent(granary_build_info{job=%q, component=\"consumer\"})\n" .expr $job) }}
+    {{- end }}
     {{- if .alert }}
     {{- $_ := set . "labels" (merge .labels $settings.alertLabels (dict "namespace" $.Release.Namespace)) }}
     {{- end }}

@@ -1,6 +1,8 @@
 {{- $name := include "granary.fullname" . }}
-{{- range $role, $values := dict "node" .Values.nodes "router" .Values.routers "compactor" .Values.compactors
+{{- $components := dict "node" .Values.nodes "router" .Values.routers "compactor" .Values.compactors
       "query" .Values.query "controller" .Values.controller }}
+{{- if (.Values.kafka).connections }}{{ $_ := set $components "consumer" .Values.consumers }}{{ end }}
+{{- range $role, $values := $components }}
 {{- if not ($values.serviceAccount).name }}
 ---
 apiVersion: v1
