@@ -1,123 +1,270 @@
-"""A cluster whose data was written by an earlier build: everything is there, online and offline, and it takes writes.
+"""The stable formats (docs/reference/formats/stability.md): this build opens, restores and upgrades what each release has stored.
 
-Each archive in `upgrade/` is the data directory of `granary dev`, killed with -9 after `write` below. To add the
-directory of another build, run this file with that build's binary:
-
-    export GRANARY_BIN=OLD/granary PYTHONPATH=tests/e2e/support
-    python tests/e2e/recovery/test_upgrade.py tests/e2e/recovery/upgrade/NAME.tar.xz
-
-When a format changes without a migration, move the archives to `upgrade/refused/`.
+`upgrade/` has the fixtures, which `support/release_fixtures.py` makes. The rolling upgrade starts with the binary that
+GRANARY_PREVIOUS names, which is that of the newest fixture's release. Without the variable, this build replaces itself.
 """
 
+import base64
+import collections
+import concurrent.futures
+import contextlib
+import itertools
+import json
+import os
 import pathlib
+import signal
+import statistics
 import subprocess
-import sys
 import tarfile
-import tempfile
+import threading
 
 import pytest
 
-from servers import Server, binary, free_ports, wait_until
-from users import create_users, record
+import release_fixtures as data
+import secured
+from release_fixtures import ReleaseSite, day, release_of
+from restores import CACHE, INVALID, PATIENCE, PEOPLE, Ledger, files_of, start
+from servers import binary, free_ports, wait_until
 
 ARCHIVES = pathlib.Path(__file__).parent / "upgrade"
-USERS = 60
+FORBIDDEN = 6
+DELETED = (data.SOFT_DELETED, data.HARD_DELETED, data.PURGED)
 
 
-def write(server):
-    """Records that were put, replaced, deleted and forgotten, and some that have not reached the offline store."""
-    control, runtime = server.client("sagemaker"), server.client("sagemaker-featurestore-runtime")
-    create_users(control, "users")
-    create_users(control, "rides", OfflineStoreConfig={
-        "S3StorageConfig": {"S3Uri": "s3://features/history"}, "TableFormat": "Iceberg"})
-
-    def put(group, user, trips, day):
-        values = record(user_id=str(user), trips=str(trips), event_time=f"2025-01-{day:02d}T00:00:00Z")
-        runtime.put_record(FeatureGroupName=group, Record=values)
-
-    for user in range(USERS):
-        put("users", user, user, 1)
-        put("rides", user, 2 * user, 1)
-    for user in range(0, USERS, 2):
-        put("users", user, 100 + user, 2)
-
-    def delete(user, mode):
-        runtime.delete_record(FeatureGroupName="users", RecordIdentifierValueAsString=str(user),
-                              EventTime="2025-01-03T00:00:00Z", DeletionMode=mode)
-
-    delete(0, "SoftDelete")
-    delete(1, "HardDelete")
-    wait_until(lambda: rows(server, "users") == USERS + USERS // 2 + 2, 60, "the events are in the table")
-    # These are only in the change logs when the process is killed.
-    for user in range(USERS, USERS + 5):
-        put("users", user, user, 1)
+@pytest.fixture(scope="module", autouse=True)
+def methods(tmp_path_factory):
+    """The gRPC client learns the methods from the present build, because the previous build may lack some."""
+    if not secured.METHODS:
+        with secured.Cluster(tmp_path_factory.mktemp("methods"), ["dev"]) as cluster:
+            cluster.start()
 
 
-def rows(server, group):
-    return server.rows("sql", f'SELECT count(*) AS n FROM "{group}"')[0]["n"]
+def archives(directory):
+    found = sorted(directory.glob("*.tar.xz"), key=lambda path: (release_of(path), "encrypted" not in path.name))
+    assert found, f"no archive in {directory}"
+    return found
 
 
-def trips(runtime, group, user):
-    found = runtime.get_record(FeatureGroupName=group, RecordIdentifierValueAsString=str(user)).get("Record")
-    return next(value["ValueAsString"] for value in found if value["FeatureName"] == "trips") if found else None
+def for_each(paths):
+    return pytest.mark.parametrize("archive", paths, ids=lambda path: path.name.removesuffix(".tar.xz"))
 
 
-def for_each_archive(directory):
-    archives = sorted(directory.glob("*.tar.xz"))
-    assert archives or __name__ == "__main__", f"no archive in {directory}"
-    return pytest.mark.parametrize("former", archives, ids=lambda path: path.name.split(".")[0])
+def site_for(archive, directory, **options):
+    return ReleaseSite(directory / "site", is_encrypted="encrypted" in archive.name, **options)
 
 
-def unpack(former, directory):
-    with tarfile.open(former) as archive:
-        archive.extractall(directory, filter="data")
-    for node in (directory / "data").glob("node-*"):
-        (node / "allow-moved-data").touch()  # a copied directory is refused without it
-    return directory / "data"
+def assert_same(found, expected):
+    """The rows may have any order."""
+    in_order = lambda rows: sorted(rows, key=lambda row: json.dumps(row, sort_keys=True))
+    assert in_order(found) == in_order(expected)
 
 
-def contents(directory):
-    return {path: path.read_bytes() for path in directory.rglob("*") if path.is_file() and path.name != "lock"}
+def as_text(value):
+    """A value as the command line prints it for the online store."""
+    if isinstance(value, dict):
+        return {name: as_text(it) for name, it in value.items()}
+    if isinstance(value, list):
+        return [as_text(it) for it in value]
+    return value if isinstance(value, str) else json.dumps(value).removesuffix(".0")
 
 
-@for_each_archive(ARCHIVES / "refused")
-def test_data_in_an_older_format_is_refused_and_not_changed(former, tmp_path):
-    data = unpack(former, tmp_path)
-    before = contents(data)
-    command = [binary(), "dev", "--data-dir", data, "--listen", f"127.0.0.1:{free_ports(4)}"]
+def online(site, group):
+    return [it["record"] for it in site.run("scan", group)]
+
+
+def features(site, *arguments):
+    """The features of one entity."""
+    (response,) = site.run("get-features", *arguments)
+    return {name: value for part in response["selections"] for name, value in part["entities"][0]["features"].items()}
+
+
+def latest_users(events):
+    return {it["id"]: it for it in sorted(events, key=lambda it: it["at"]) if it["id"] not in DELETED}
+
+
+def check_types_and_keys(site):
+    assert_same(online(site, "typed"), as_text([data.TYPED, data.SPARSE]))
+    assert_same(site.sql(f"SELECT {', '.join(data.TYPED)} FROM typed"), [data.TYPED, data.SPARSE])
+    assert site.sql("""SELECT puts, nulls FROM "typed$statistics" WHERE feature = 'whole'""") == [{"puts": 2, "nulls": 1}]
+    key = lambda visit: visit["who"].replace("|", "\\|") + f"|{visit['shop']}"
+    assert_same(site.run("scan", "visits"), [
+        {"record_identifier": key(it), "record": as_text(it) | {"record_key": key(it)}, "expires_at": "2123-12-08T00:00:00Z"}
+        for it in data.VISITS])
+    assert_same(site.sql("SELECT who, shop, at, spent FROM events(visits)"), [*data.VISITS, data.EXPIRED_VISIT])
+
+
+def check_users(site, added=()):
+    events = [*data.USER_EVENTS, *added]
+    assert_same(online(site, "users"), as_text(list(latest_users(events).values())))
+    assert_same(site.sql("SELECT id, at, trips, city, tier FROM events(users)"), events)
+    # `events` would hide a row that is in the table twice. Another program reads the table here.
+    puts = [row["trips"] for row in data.delta_rows(site, "users") if row["granary_operation"] == "put"]
+    assert sorted(puts) == sorted([data.REVERTED_USER["trips"], *(it["trips"] for it in events)])
+
+
+def check_payments(site, added=()):
+    """The broker has all messages from the first on, so a source that has lost its progress would write them twice."""
+    payments = [*data.PAYMENTS, *added]
+    site.run("source", "wait", "payments_in", f"--within={PATIENCE}s")
+    assert_same(site.sql("SELECT id, at, card, amount FROM payments"), payments)
+    rejected = base64.b64encode(data.REJECTED).decode()
+    assert [it["value"] for it in online(site, "payments_in_rejected")] == [rejected]
+    assert site.sql("SELECT value FROM payments_in_rejected") == [{"value": rejected}]
+    site.run("feature-view", "wait", "cards")
+    check_cards(site, payments, 2100)
+
+
+def check_cards(site, payments, year):
+    for card in (f"{year}-0", f"{year}-1"):
+        amounts = [it["amount"] for it in payments if it["card"] == card]
+        assert features(site, "--with=cards", f"card={card}", f"--at={year}-01-01T01:00:00Z") == {
+            "n_1d": len(amounts), "total_1d": sum(amounts), "most_1d": max(amounts), "recent_1d": amounts[-2:],
+            "amounts_1d": len(amounts), "spread_1d": statistics.variance(amounts)}, card
+
+
+def check_definitions(site):
+    totals = collections.Counter()
+    for visit in [*data.VISITS, data.EXPIRED_VISIT]:
+        totals[visit["shop"]] += visit["spent"]
+    assert {int(it["shop"]): int(it["total"]) for it in online(site, "shops")} == totals
+    assert_same(site.sql("SELECT shop, total FROM shops"), [{"shop": shop, "total": it} for shop, it in totals.items()])
+    trips = latest_users(data.USER_EVENTS)[10]["trips"]
+    assert features(site, "--service=rides", "id=10", "--input=factor=2") == {"trips": trips, "scaled": 2 * trips}
+    assert "trips >= 0" in site.run("put", "users", "id=1", f"at={day(9)}", "trips=-1", code=INVALID)
+    assert "gone" not in [it["name"] for it in site.run("feature-group", "list")[0]["feature_groups"]]
+    assert [row["trips"] for row in data.delta_rows(site, "gone")] == [1]
+
+
+def check_access(site):
+    assert site.run("get", "users", 10, identity=site.bob)[0]["record"].keys() == {"id", "at", "trips", "tier"}
+    assert "revoked" in site.run("get", "users", 10, identity=data.REVOKED, code=FORBIDDEN)
+    assert [(it["name"], it["reads_per_second"]) for it in site.run("quota", "list")[0]["quotas"]] == [("bob", 1234)]
+
+
+def check_documents(site):
+    saved = latest_users(it for it in data.USER_EVENTS if it not in data.UNFLUSHED_USERS)
+    rebuilt = {row["id"]: row.get("trips") for row in site.run("training-set", "rebuild", "saved")}
+    assert rebuilt == {id: saved.get(id, {}).get("trips") for id in range(1, 45)}
+    jobs = {(it["kind"], it["state"]) for it in site.run("job", "list", "users")[0]}
+    assert jobs >= {(kind, "succeeded") for kind in ("purge", "load", "revert", "optimize")}
+    assert sorted(it["trips"] for it in site.tail()) == sorted(it["trips"] for it in data.UNFLUSHED_USERS)
+
+
+def stored_ledger():
+    """The ledger after `write_all`, as the fixture has it."""
+    ledger = Ledger()
+    for group, key in itertools.product((PEOPLE, CACHE), ledger.keys):
+        ledger.writes[group, key, next(ledger.numbers)] = 0
+    return ledger
+
+
+def check_everything(site, ledger):
+    for check in (check_types_and_keys, check_users, check_payments, check_definitions, check_access, check_documents):
+        check(site)
+    ledger.check(site)
+    check_new_writes(site, ledger)
+
+
+def check_new_writes(site, ledger):
+    # A retry of the fixture's first write, which the ledger must not find twice.
+    Ledger().send(site, PEOPLE, 0)
+    ledger.send(site, PEOPLE, 1)
+    ledger.check(site)
+    # The second is older than the record's soft delete, so only the history takes it.
+    users = [data.user(20, 5, 420), data.user(data.SOFT_DELETED, 1, 401) | {"at": "2024-01-01T12:00:00Z"}]
+    payment = data.payment(12, 2100)
+    site.put("users", users)
+    site.send(payment)
+    check_users(site, users)
+    check_payments(site, [payment])
+    assert sorted(it["trips"] for it in site.tail()) == [401, 420]
+
+
+@for_each(archives(ARCHIVES))
+def test_data_of_a_release_is_complete_and_takes_writes(archive, tmp_path):
+    with site_for(archive, tmp_path) as site:
+        site.unpack(archive)
+        start(*site.nodes, site.router)
+        # A query service would repair the view, and remove these idle entities.
+        check_cards(site, data.PAYMENTS, 2024)
+        start(site.compactor, site.query, site.consumer)
+        check_everything(site.connect(), stored_ledger())
+
+
+@for_each(archives(ARCHIVES))
+def test_backup_of_a_release_is_restored_without_its_nodes(archive, tmp_path):
+    with site_for(archive, tmp_path, nodes=1) as site:
+        site.unpack(archive, with_nodes=False)
+        assert site.backup("verify")["is_newest_state_proven"]
+        site.await_restore().restore("--yes")
+        site.serve().run("source", "resume", "payments_in")
+        check_everything(site, stored_ledger())
+
+
+@contextlib.contextmanager
+def reading_and_writing(site, ledger):
+    """Each read must return the write before it. Yields a function that waits for some more of both."""
+    def run():
+        for key, group in itertools.cycle(itertools.product(ledger.keys, (PEOPLE, CACHE))):
+            ledger.send(site, group, key)
+            assert site.values(group, [key]) == {key: next(reversed(ledger.writes))[2]}
+            if stop.wait(0.02):
+                return
+
+    def wait_for_traffic():
+        enough = len(ledger.writes) + 5
+        wait_until(lambda: client.done() and client.result() or len(ledger.writes) >= enough, PATIENCE, "reads and writes")
+
+    stop = threading.Event()
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        client = pool.submit(run)
+        try:
+            yield wait_for_traffic
+        finally:
+            stop.set()
+        client.result()
+
+
+@for_each(archives(ARCHIVES)[-1:])
+def test_rolling_upgrade_from_the_last_release_loses_no_write(archive, tmp_path):
+    previous = binary(os.environ.get("GRANARY_PREVIOUS"))
+    with site_for(archive, tmp_path) as site:
+        for process in site.processes:
+            process.program = previous
+        site.unpack(archive).start().connect()
+        ledger = stored_ledger()
+        with reading_and_writing(site, ledger) as wait_for_traffic:
+            # The order of docs/operations/running.md.
+            for process in [*site.nodes, site.compactor, site.query, site.consumer, site.router]:
+                wait_for_traffic()
+                assert process.stop(signal.SIGTERM) == 0
+                if process is not site.router:
+                    wait_for_traffic()
+                process.program = binary()
+                process.start()
+            wait_for_traffic()
+        wait_until(lambda: has_newest_cluster_version(site), PATIENCE, "the cluster version has risen")
+        check_everything(site.connect(), ledger)
+        # The backup now has entries of both builds.
+        site.wait_for_backup()
+        assert site.backup("verify")["is_newest_state_proven"]
+
+
+def has_newest_cluster_version(site):
+    cluster = site.command("cluster", "nodes", site.seeds_flag)
+    return {it["supported_version"] for it in cluster["nodes"]} == {cluster["cluster_version"]}
+
+
+@for_each(archives(ARCHIVES / "refused"))
+def test_data_from_before_the_first_release_is_refused_and_not_changed(archive, tmp_path):
+    """Each archive is the data directory of `granary dev`."""
+    with tarfile.open(archive) as files:
+        files.extractall(tmp_path, filter="data")
+    for node in tmp_path.glob("data/node-*"):
+        (node / "allow-moved-data").touch()
+    contents = lambda: {path: it for path, it in files_of(tmp_path).items() if path.name != "lock"}
+    before = contents()
+    command = [binary(), "dev", "--data-dir", tmp_path / "data", "--listen", f"127.0.0.1:{free_ports(4)}"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=120)
     assert done.returncode == 1 and "another version of Granary wrote this data directory" in done.stderr, done.stderr
-    assert contents(data) == before
-
-
-@for_each_archive(ARCHIVES)
-def test_data_of_an_earlier_build_is_complete(former, tmp_path):
-    with Server(unpack(former, tmp_path).parent) as server:
-        check(server)
-
-
-def check(server):
-    runtime = server.client("sagemaker-featurestore-runtime")
-    expected = {user: str(100 + user if user % 2 == 0 and user < USERS else user) for user in range(2, USERS + 5)}
-    assert {user: trips(runtime, "users", user) for user in expected} == expected
-    assert [trips(runtime, "users", user) for user in (0, 1)] == [None, None]
-    assert [trips(runtime, "rides", user) for user in (0, 7, USERS - 1)] == ["0", "14", str(2 * USERS - 2)]
-    events = USERS + USERS // 2 + 2 + 5
-    wait_until(lambda: rows(server, "users") == events, 60, "the events that were only in the change logs")
-    assert rows(server, "rides") == USERS
-    runtime.put_record(FeatureGroupName="users", Record=record(user_id="1", trips="7", event_time="2025-02-01T00:00:00Z"))
-    assert trips(runtime, "users", 1) == "7"
-    wait_until(lambda: rows(server, "users") == events + 1, 60, "a new event")
-
-
-def make(archive):
-    with tempfile.TemporaryDirectory() as directory:
-        with Server(directory) as server:
-            write(server)
-            server.kill()
-        with tarfile.open(archive, "w:xz") as out:
-            out.add(server.data_dir, "data")
-
-
-if __name__ == "__main__":
-    make(sys.argv[1])
+    assert contents() == before
