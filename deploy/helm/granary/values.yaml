@@ -84,7 +84,7 @@ query:
 consumers:
   # They divide the partitions of each topic between them.
   count: 2
-  # Each consumer needs about 30 MB for each source.
+  # Each consumer needs about 40 MB for each source.
   resources:
     requests: {cpu: 250m, memory: 512Mi}
     limits: {memory: 512Mi}
