@@ -1,6 +1,5 @@
 //! Turns messages into checked writes: to the source's group, or to its rejected messages.
 
-use std::borrow::Cow;
 use std::sync::Arc;
 
 use granary_expressions::Engine;
@@ -11,8 +10,8 @@ use granary_types::{Error, ErrorKind, FeatureGroup, WriteKind};
 use tokio::runtime::Handle;
 
 use crate::Connection;
-use crate::format::Format;
 use crate::format::debezium::DELETE_HINT;
+use crate::format::{Format, Json};
 use crate::kafka::Message;
 use crate::mapping::{Mapping, Outcome, Record};
 use crate::rejected::{MessageId, Rejected};
@@ -67,12 +66,12 @@ impl Encoder {
                 value => values.push(value),
             }
         }
-        let values = values.iter().map(|value| value.as_ref().map(Option::as_deref).map_err(Error::clone));
+        let values = values.iter().map(|value| value.as_ref().map(Option::as_ref).map_err(Error::clone));
         let records = self.mapping.map(messages.iter().zip(values)).into_iter().enumerate();
         Ok(records.map(|(index, record)| record?.map(|record| self.write(record, place(index))).transpose()).collect())
     }
 
-    fn json_of<'a>(&self, message: &'a Message) -> Outcome<Cow<'a, str>> {
+    fn json_of<'a>(&self, message: &'a Message) -> Outcome<Json<'a>> {
         match &message.value {
             Some(value) => self.format.to_json(value).map(Some),
             // The tombstone follows the delete, for Kafka's compaction.

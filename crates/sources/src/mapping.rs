@@ -13,6 +13,7 @@ use granary_row::columns::Column;
 use granary_types::record::RawValue;
 use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureType, FeatureValue, Scalar, WriteKind};
 
+use crate::format::Json;
 use crate::format::debezium::{self, Change};
 use crate::format::fields::{Fields, Slots};
 use crate::kafka::Message;
@@ -29,6 +30,7 @@ pub(crate) struct Mapping {
     group: Arc<FeatureGroup>,
     zone: LocalZone,
     is_debezium: bool,
+    is_avro: bool,
     rejects_unknown_fields: bool,
     fields: Fields,
     inputs: Vec<Input>,
@@ -62,6 +64,7 @@ struct Computed {
 
 /// A message while its values are collected.
 struct Row<'a, 'json> {
+    json: &'json Json<'json>,
     slots: Slots<'json>,
     record: Record<'a>,
 }
@@ -77,6 +80,7 @@ impl Mapping {
             group: Arc::clone(group),
             zone: LocalZone::parse(&definition.time_zone)?,
             is_debezium: definition.is_debezium(),
+            is_avro: definition.is_avro(),
             rejects_unknown_fields: definition.rejects_unknown_fields,
             fields: Fields::default(),
             inputs: Vec::new(),
@@ -131,7 +135,7 @@ impl Mapping {
     /// Maps messages, each with the JSON of its value.
     pub(crate) fn map<'a, 'json>(
         &'a self,
-        messages: impl Iterator<Item = (&'json Message, Outcome<&'json str>)>,
+        messages: impl Iterator<Item = (&'json Message, Outcome<&'json Json<'json>>)>,
     ) -> Vec<Outcome<Record<'a>>> {
         let parse = |(message, json): (_, Outcome<_>)| json?.map(|json| self.parse(message, json)).transpose();
         let mut rows: Vec<Outcome<Row<'_, '_>>> = messages.map(parse).collect();
@@ -148,7 +152,7 @@ impl Mapping {
             match output {
                 Output::Computed(computed) => self.evaluate(computed, &mut rows, is_in_deletes, add),
                 Output::Input(index) => update(&mut rows, is_in_deletes, |row| {
-                    let value = self.read(&row.slots, *index, feature)?;
+                    let value = self.read(row, *index, feature)?;
                     add(row, value)
                 }),
             }
@@ -156,11 +160,11 @@ impl Mapping {
         rows.into_iter().map(|row| Ok(row?.map(|row| row.record))).collect()
     }
 
-    fn parse<'a, 'json>(&self, message: &Message, json: &'json str) -> Result<Row<'a, 'json>, Error> {
+    fn parse<'a, 'json>(&self, message: &Message, json: &'json Json<'json>) -> Result<Row<'a, 'json>, Error> {
         let change = if self.is_debezium {
-            Change::parse(json)?
+            Change::parse(&json.text)?
         } else {
-            Change { is_delete: false, row: json, changed_at_us: None }
+            Change { is_delete: false, row: &json.text, changed_at_us: None }
         };
         let mut slots = vec![None; self.inputs.len()];
         self.fields.find(change.row, self.rejects_unknown_fields && !change.is_delete, &mut slots)?;
@@ -174,17 +178,23 @@ impl Mapping {
             }
         }
         let kind = if change.is_delete { WriteKind::SoftDelete } else { WriteKind::Put };
-        Ok(Row { slots, record: (kind, Vec::with_capacity(self.outputs.len())) })
+        Ok(Row { json, slots, record: (kind, Vec::with_capacity(self.outputs.len())) })
     }
 
     /// The value of an input, for a feature or a variable.
-    fn read(&self, slots: &Slots<'_>, index: usize, typed: &Feature) -> Result<Option<RawValue>, Error> {
-        let (Some(json), name) = (slots[index].as_deref(), &self.inputs[index].name) else { return Ok(None) };
+    fn read(&self, row: &Row<'_, '_>, index: usize, typed: &Feature) -> Result<Option<RawValue>, Error> {
+        let (Some(json), name) = (row.slots[index].as_deref(), &self.inputs[index].name) else { return Ok(None) };
         if self.is_debezium {
             debezium::check_available(name, json)?;
-            if typed.kind.is_number() {
+            if typed.kind.is_number() && !self.is_avro {
                 debezium::check_not_base64(name, json)?;
             }
+        }
+        // Base64 may look like a value of another type, such as 1234 or true.
+        if !matches!(typed.kind, FeatureType::Bytes | FeatureType::String | FeatureType::Json)
+            && row.json.has_bytes_in(json)
+        {
+            return Err(Error::invalid(format!("the field {name:?} has bytes, which only fit Bytes, String and Json")));
         }
         if typed.kind == FeatureType::Json && typed.collection.is_none() && json.starts_with('[') {
             return Ok(Some(json.into()));
@@ -217,7 +227,7 @@ impl Mapping {
         let mut arguments = Vec::with_capacity(rows.len());
         update(rows, includes_deletes, |row| {
             let argument = |(index, typed): &(usize, Feature)| {
-                self.convert(typed, self.read(&row.slots, *index, typed)?)?
+                self.convert(typed, self.read(row, *index, typed)?)?
                     .map(|value| FeatureValue::of(typed, value))
                     .transpose()
             };

@@ -1,5 +1,6 @@
 """Expressions, Avro as fastavro writes it, Debezium's envelopes, and connections with TLS and SASL."""
 
+import base64
 import datetime
 import decimal
 import io
@@ -84,6 +85,16 @@ def test_avro_gives_the_values_that_fastavro_has_written(granary, broker, cluste
     assert granary.sql(f"SELECT {', '.join(expected)} FROM typed ORDER BY id") == [expected, {"id": 1, "at": expected["at"]}]
     for row, reason in zip(granary.rejected("typed"), ["ends too early", "does not have the schema", "id of a schema"], strict=True):
         assert reason in row["reason"]
+
+
+def test_the_base64_of_bytes_is_no_number(granary, broker, cluster):
+    schema = record("Row", id="long", n=["null", "string", "bytes"], counts={"type": "array", "items": ["long", "bytes"]}, raw="bytes")
+    digits, schema_id = base64.b64decode("1234"), cluster.registry.add(schema)
+    values = [{"id": 1, "n": n, "counts": counts, "raw": digits} for n, counts in [("1234", [1]), (digits, [1]), (None, [1, digits])]]
+    broker.send(topic := broker.create_topic(), [avro(schema_id, schema, it) for it in values])
+    granary.define("CREATE FEATURE GROUP digits (id Integral KEY, n Integral, counts List<Integral>, raw Bytes)", source("digits", topic, "avro"))
+    assert granary.numbers("digits") == [1234]
+    assert [it["reason"].split(",")[0] for it in granary.rejected("digits")] == [f'the field "{it}" has bytes' for it in ("n", "counts")]
 
 
 def test_debezium_keeps_a_group_equal_to_its_table(granary, broker, cluster):

@@ -11,18 +11,19 @@ use granary_types::{Error, EventTime};
 use num_bigint::{BigInt, Sign};
 
 use super::avro_schema::{BytesMeaning, Schema, Type, TypeId};
-use super::{JSON_BYTES_MAX, too_long};
+use super::{JSON_BYTES_MAX, Json, too_long};
 
 const DEPTH_MAX: usize = 64;
 /// About 150 digits.
 const DECIMAL_BYTES_MAX: usize = 64;
 const NANOS_PER_DAY: i128 = 86_400_000_000_000;
 
-pub(super) fn to_json(schema: &Schema, input: &[u8]) -> Result<String, Error> {
-    let mut reader = Reader { schema, input, json: String::with_capacity(4 * input.len().min(4_096)) };
+pub(super) fn to_json(schema: &Schema, input: &[u8]) -> Result<Json<'static>, Error> {
+    let json = String::with_capacity(4 * input.len().min(4_096));
+    let mut reader = Reader { schema, input, json, bytes_at: Vec::new() };
     reader.value(schema.root, 0)?;
     match reader.input.len() {
-        0 => Ok(reader.json),
+        0 => Ok(Json { text: reader.json.into(), bytes_at: reader.bytes_at }),
         left => Err(malformed(format!("{left} bytes follow its end"))),
     }
 }
@@ -31,6 +32,7 @@ struct Reader<'a> {
     schema: &'a Schema,
     input: &'a [u8],
     json: String,
+    bytes_at: Vec<usize>,
 }
 
 impl<'a> Reader<'a> {
@@ -165,7 +167,10 @@ impl<'a> Reader<'a> {
 
     fn write_bytes(&mut self, bytes: &[u8], meaning: BytesMeaning) -> Result<(), Error> {
         match meaning {
-            BytesMeaning::Plain => self.write_text(&STANDARD.encode(bytes)),
+            BytesMeaning::Plain => {
+                self.bytes_at.push(self.json.len());
+                self.write_text(&STANDARD.encode(bytes));
+            }
             BytesMeaning::Uuid => {
                 let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
                 self.write_text(&[&hex[..8], &hex[8..12], &hex[12..16], &hex[16..20], &hex[20..]].join("-"));
@@ -199,7 +204,11 @@ mod tests {
     /// The end-to-end tests compare all types with fastavro. These tests are about input that no writer makes.
     fn convert(schema: &str, input: &[u8]) -> Result<String, String> {
         let mut parsed = Schema::default();
-        parsed.add(schema).and_then(|()| to_json(&parsed, input)).map_err(|error| error.message)
+        parsed
+            .add(schema)
+            .and_then(|()| to_json(&parsed, input))
+            .map(|json| json.text.into_owned())
+            .map_err(|error| error.message)
     }
 
     const TREE: &str = r#"{"type": "record", "name": "a.Tree", "fields": [
