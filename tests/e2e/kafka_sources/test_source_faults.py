@@ -150,6 +150,30 @@ def test_a_replay_survives_its_consumer(story):
     producer.check(story.site)
 
 
+def test_a_throttled_source_leaves_its_backlog_in_kafka(story):
+    """The backlog has 160 MB."""
+    granary, consumer, topic = story.granary, story.consumers[0], story.brokers.create_topic(40, f"granary-test-{os.getpid()}")
+    for partition in range(40):
+        story.brokers.send(topic, [{"id": partition, "note": "x" * 20_000}] * 200, story.producer.client, partition=partition)
+    before = consumer.memory_mib()
+    granary.define("CREATE FEATURE GROUP slow (id Integral KEY)")
+    granary.run("quota", "set", "--feature-group=slow", "--writes-per-second=100")
+    granary.define(source("slow", topic, rest="AS SELECT id"))
+    wait_until(lambda: sum(consumer.samples('granary_source_messages_total{outcome="written",source="slow_in"')) > 500, PATIENCE, "writes")
+    assert consumer.memory_mib() - before < 80
+    granary.source("delete", "slow")
+
+
+def test_the_lag_grows_while_no_session_can_begin(story):
+    granary, lag = story.granary, lambda: story.consumers[0].samples('granary_source_lag_messages{source="payments_in"')
+    story.site.change("freeze")
+    granary.define(source("payments", story.producer.topic, rest="WITH (description = 'needs a new claim')"))
+    granary.wait_for("payments", "waiting", "read-only")
+    story.producer.send()
+    wait_until(lambda: lag() == [20 * PARTITIONS], PATIENCE, "a lag", pause=0.2)
+    story.site.change("unfreeze")
+
+
 def test_a_restore_to_other_shards_reads_the_lost_messages_again(story):
     old, new = story.site, story.sites("second", settings=story.settings).await_restore()
     with story.producer.sending():
