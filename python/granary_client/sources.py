@@ -120,7 +120,7 @@ class Source:
         """Tries the rejected messages again with the present definitions, and returns when that is done.
 
         Args:
-            overwrite: Also writes a message that replaces a write from after its rejection. By default such a message
+            overwrite: Also writes a message that replaces a later write of its record. By default such a message
                 stays rejected.
             timeout: Seconds.
 

@@ -4,6 +4,7 @@
 //! * `load`, `purge`, `drop_group`, `revert`, `optimize` and `vacuum` each check a request, and return an `Operation`.
 //! * `bulk` brings the rows of loads and runs into the online store.
 //! * `backup` waits for the continuous backup, and erases from it.
+//! * `purged_records` tells sources which records were purged.
 //! * `retention` and `data_loss` have the calls that are one commit, and no job.
 //! * `views` backfills, repairs and verifies window views.
 //! * `runs` makes the runs of scheduled views, and `scheduler` starts a job when some are due.
@@ -29,6 +30,7 @@ mod optimize;
 mod overlap;
 mod permissions;
 mod purge;
+mod purged_records;
 mod quotas;
 mod retention;
 mod retry;

@@ -52,7 +52,7 @@ const NOT_REACHED: [&str; 11] = [
     "other feature groups, and the values of other records",
     "files and objects outside of the tables, such as the sources of loads",
     "uploads in parts over S3 that are not completed, which are deleted seven days after their last part",
-    "the ids of loads, and hashes: of loaded and imported files, of recent writes, and in the backup and the audit log",
+    "the ids of loads, and hashes: of loaded and imported files, of recent writes, for sources, and in the backup and the audit log",
     "names, descriptions, tags, expectations and policies that people wrote",
     "other backups, clones, snapshots of volumes, and older versions of objects in a bucket with versioning",
     "disks of nodes that have left the cluster, and free blocks of file systems",
@@ -183,6 +183,7 @@ impl Context {
 
     async fn erase_target(&self, purge: &mut Purge<'_>, Target { group, records }: &Target) -> Result<(), Error> {
         let (job, mut stamped) = (purge.job, Vec::new());
+        self.tell_sources(job, group, records).await?;
         job.counted_step("erase from the online store", records.len(), "records");
         for (shard, records) in by_shard(&purge.before, records)? {
             let fits = records.iter().map(|it| it.len()).sum::<usize>() <= IDENTIFIER_BYTES_MAX;
@@ -347,7 +348,8 @@ impl Context {
             record: record.as_bytes().to_vec().into(),
             ..RecordKey::default()
         };
-        let request = &EraseRequest { shard: shard.0, keys: records.iter().map(key).collect() };
+        let fenced_sources = if records.is_empty() { Vec::new() } else { self.sources_of(group) };
+        let request = &EraseRequest { shard: shard.0, keys: records.iter().map(key).collect(), fenced_sources };
         let erase = |channel: Channel| async move {
             match ErasureClient::new(channel).erase(request.clone()).await?.into_inner().result {
                 Some(erase_response::Result::Erased(erasure)) => Ok(erasure),

@@ -12,9 +12,10 @@ use granary_proto::v1::jobs_server::{Jobs, JobsServer};
 use granary_proto::v1::{
     AcceptDataLossRequest, AcceptDataLossResponse, BackfillRequest, BackupStatus, CancelJobRequest,
     DescribeBackupRequest, DropFeatureGroupRequest, GetJobRequest, Job, JobState, ListJobsRequest, ListJobsResponse,
-    ListViewRunsRequest, ListViewRunsResponse, LoadOptions, LoadRequest, LoadResponse, OptimizeRequest, PurgeRequest,
-    RepairFeatureViewRequest, RepairFeatureViewResponse, RevertRequest, SetRetentionRequest, SetRetentionResponse,
-    VacuumRequest, VerifyFeatureViewRequest, VerifyFeatureViewResponse,
+    ListPurgedRecordsRequest, ListPurgedRecordsResponse, ListViewRunsRequest, ListViewRunsResponse, LoadOptions,
+    LoadRequest, LoadResponse, OptimizeRequest, PurgeRequest, RepairFeatureViewRequest, RepairFeatureViewResponse,
+    RevertRequest, SetRetentionRequest, SetRetentionResponse, VacuumRequest, VerifyFeatureViewRequest,
+    VerifyFeatureViewResponse,
 };
 use granary_query::Permits;
 use granary_runtime::{TaskKind, trace};
@@ -227,6 +228,16 @@ impl Jobs for JobService {
         request: Request<VerifyFeatureViewRequest>,
     ) -> Result<Response<VerifyFeatureViewResponse>, Status> {
         self.call(request, |runner, caller, request| Arc::clone(&runner.context).verify_view(caller, request)).await
+    }
+
+    async fn list_purged_records(
+        &self,
+        request: Request<ListPurgedRecordsRequest>,
+    ) -> Result<Response<ListPurgedRecordsResponse>, Status> {
+        self.call(request, |runner, caller, request| async move {
+            Ok(runner.context.list_purged_records(&caller, request).await?)
+        })
+        .await
     }
 
     async fn describe_backup(&self, request: Request<DescribeBackupRequest>) -> Result<Response<BackupStatus>, Status> {

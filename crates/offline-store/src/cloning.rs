@@ -17,6 +17,7 @@ use object_store::path::Path;
 use self::objects::{Copier, clear};
 use crate::table::file_tags::import_stamp;
 use crate::table::log::{LogFileKind, last_checkpoint, list_log};
+use crate::warehouse::PURGED_RECORDS;
 use crate::{Error, OfflineTable, Warehouse};
 
 /// A copy begins again if a load, a purge or a vacuum in the source deletes one of its files.
@@ -59,18 +60,20 @@ impl Warehouse {
         })
     }
 
-    /// Replaces Lake Formation's documents by those of the source. Without them, every table is open to everybody, so
-    /// the clone must not serve before this has succeeded.
+    /// Replaces Lake Formation's documents and the lists of purged records by those of the source. Without the documents,
+    /// every table is open to everybody, so the clone must not serve before this has succeeded.
     ///
     /// # Errors
     /// [`Error::ObjectStore`]; [`Error::Location`] for equal or nested warehouses. The call can be repeated.
-    pub fn copy_permissions<'a>(&'a self, source: &'a Self) -> BoxFuture<'a, Result<(), Error>> {
+    pub fn copy_restrictions<'a>(&'a self, source: &'a Self) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
             self.check_apart(source)?;
-            let (from, to) =
-                (source.private_directory()?.join(PERMISSIONS), self.private_directory()?.join(PERMISSIONS));
-            clear(self.object_store(), &to).await?;
-            self.copier_from(source).copy_directory(&from, &to).await
+            for name in [PERMISSIONS, PURGED_RECORDS] {
+                let (from, to) = (source.private_directory()?.join(name), self.private_directory()?.join(name));
+                clear(self.object_store(), &to).await?;
+                self.copier_from(source).copy_directory(&from, &to).await?;
+            }
+            Ok(())
         })
     }
 

@@ -45,6 +45,8 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(45);
 const PROBE_DIRECTORY: &str = "_granary_probe";
 /// The directory of [`Warehouse::private_directory`].
 const PRIVATE_DIRECTORY: &str = "_granary";
+/// The directory of [`Warehouse::purged_records_directory`] among the private objects.
+pub(crate) const PURGED_RECORDS: &str = "purged-records";
 
 /// The root of the offline store. Cheap to clone.
 #[derive(Clone)]
@@ -279,8 +281,20 @@ impl Warehouse {
     /// # Errors
     /// Those of [`Self::private_directory`].
     pub fn statistics_directory(&self, group: &FeatureGroup) -> Result<Path, Error> {
+        self.private_directory_of("statistics", group)
+    }
+
+    /// The directory in [`Self::object_store`] for the hashes of a group's purged records.
+    ///
+    /// # Errors
+    /// Those of [`Self::private_directory`].
+    pub fn purged_records_directory(&self, group: &FeatureGroup) -> Result<Path, Error> {
+        self.private_directory_of(PURGED_RECORDS, group)
+    }
+
+    fn private_directory_of(&self, kind: &str, group: &FeatureGroup) -> Result<Path, Error> {
         // Another cluster that is given this warehouse uses the same ids again.
-        Ok(self.private_directory()?.join("statistics").join(format!("{}-{}", group.id, group.created_at_ms)))
+        Ok(self.private_directory()?.join(kind).join(format!("{}-{}", group.id, group.created_at_ms)))
     }
 
     /// The store of the log of a group's table.

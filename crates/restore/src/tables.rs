@@ -78,7 +78,7 @@ impl<'a> Tables<'a> {
             tables.proof.left_out.insert(group.reference());
         }
         if let Mode::Clone { source, tables: copied, .. } = &request.mode {
-            warehouse.copy_permissions(source).await.map_err(typed)?;
+            warehouse.copy_restrictions(source).await.map_err(typed)?;
             if let CopiedTables::AllExcept(names) = copied {
                 granary_jobs::copy_running_jobs(source, warehouse, complete_at_ms, names).await?;
             }

@@ -87,5 +87,5 @@ impl Claim {
 }
 
 fn fenced() -> Error {
-    Error::new(ErrorKind::Conflict, "another consumer has claimed the partition")
+    Error::new(ErrorKind::Conflict, "another consumer has claimed the partition, or a purge has ended the claim")
 }

@@ -29,7 +29,7 @@ pub struct Context {
     pub access: AccessControl,
     /// Evaluates the expressions of sources.
     pub engine: Arc<dyn Engine>,
-    /// A query service, which replays ask for the history.
+    /// A query service, which knows the history and the purged records.
     pub query_service: Channel,
     /// Called every ten seconds, so that secrets can be rotated.
     pub connections: LoadConnections,

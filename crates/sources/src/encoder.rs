@@ -2,7 +2,6 @@
 
 use std::sync::Arc;
 
-use granary_expressions::Engine;
 use granary_proto::internal::SourceOffset;
 use granary_proto::v1::Source;
 use granary_router::{Router, SourceWrite};
@@ -10,10 +9,12 @@ use granary_types::{Error, ErrorKind, FeatureGroup, WriteKind};
 use tokio::runtime::Handle;
 
 use crate::Connection;
+use crate::context::Context;
 use crate::format::debezium::DELETE_HINT;
 use crate::format::{Format, Json};
 use crate::kafka::Message;
 use crate::mapping::{Mapping, Outcome, Record};
+use crate::purges::Purges;
 use crate::rejected::{MessageId, Rejected};
 
 /// A source and its two groups, as one version of the catalog has them.
@@ -28,6 +29,7 @@ pub(crate) struct Definitions {
 pub(crate) struct Encoder {
     pub(crate) definitions: Definitions,
     pub(crate) mapping: Mapping,
+    pub(crate) purges: Purges,
     format: Format,
     /// With the source as its caller.
     router: Router,
@@ -39,14 +41,16 @@ impl Encoder {
         definitions: Definitions,
         connection: &Connection,
         router: Router,
-        engine: &dyn Engine,
+        context: &Context,
     ) -> Result<Self, Error> {
         let definition = definitions.source.definition();
         let (mapping, format) = (
-            Mapping::plan(definition, &definitions.group, engine)?,
+            Mapping::plan(definition, &definitions.group, &*context.engine)?,
             Format::new(definition, connection, Handle::current())?,
         );
-        Ok(Self { definitions, mapping, format, router })
+        let purges =
+            Purges::new(context.query_service.clone(), definitions.group.name.clone(), definitions.source.purged_at_ms);
+        Ok(Self { definitions, mapping, purges, format, router })
     }
 
     /// Makes the write of each message to the source's group. `place` returns the id and the offset of the message at an index.

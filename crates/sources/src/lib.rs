@@ -8,7 +8,7 @@
 //! * A session makes a `claim` in all shards, and then writes what the `reader` reads. `lag` measures how far it is behind.
 //! * `format` turns messages into JSON, `mapping` turns JSON into the values of features, and `encoder` into writes.
 //! * `rejected` has the records of the messages that do not fit, and `replay` tries these messages again, unless
-//!   `history` knows a later write.
+//!   `history` knows a later write. `purges` recognises the messages of purged records.
 
 mod claim;
 mod consumer;
@@ -21,6 +21,7 @@ mod kafka;
 mod lag;
 mod mapping;
 mod metrics;
+mod purges;
 mod reader;
 mod rejected;
 mod replay;

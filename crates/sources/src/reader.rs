@@ -48,6 +48,14 @@ impl Piece {
         self.progress.append(&mut later.progress);
         self.permits.append(&mut later.permits);
     }
+
+    /// Skips the messages that are not kept. `is_kept` has an element for each write.
+    pub(crate) fn retain(&mut self, is_kept: &[bool]) {
+        let (mut of_writes, mut of_messages) = (is_kept.iter(), is_kept.iter());
+        self.writes.retain(|_| of_writes.next() == Some(&true));
+        self.messages.retain(|_| of_messages.next() == Some(&true));
+        self.skipped += is_kept.len() - self.writes.len();
+    }
 }
 
 pub(crate) struct Reader {

@@ -114,9 +114,8 @@ impl Replay<'_> {
 
     /// Returns a claim without taken offsets, after it has completed the round of an earlier claim.
     async fn claim(&mut self) -> Result<Claim, Error> {
-        let (router, source) = (&self.session.runner.context.router, self.session.encoder.definitions.source.id);
         loop {
-            let claim = Claim::acquire(router, source, 0, &[PARTITION]).await?;
+            let claim = self.session.runner.claim(&self.session.encoder.definitions.source, 0, &[PARTITION]).await?;
             let state = &claim.partitions[&PARTITION];
             if state.taken.is_empty() {
                 return Ok(claim);
@@ -181,6 +180,10 @@ impl Replay<'_> {
                 Err(reason) => results[index] = Err(reason),
             }
         }
+        match self.find_purged(&encoded, rejected).await {
+            Ok(purged) => encoded.retain(|(index, _)| !purged.contains(index)),
+            Err(error) => encoded.drain(..).for_each(|(index, _)| results[index] = Err(error.clone())),
+        }
         if !self.result.overwrites && !encoded.is_empty() {
             let writes: Vec<_> =
                 encoded.iter().map(|(index, it)| (it.write(), rejected[*index].rejected_at_us)).collect();
@@ -216,6 +219,17 @@ impl Replay<'_> {
             Ok(outcomes)
         });
         encoded.await.map_err(|error| Error::new(ErrorKind::Internal, format!("encode the messages: {error}")))?
+    }
+
+    /// The indexes of the messages that are older than a purge of their records.
+    async fn find_purged(&self, encoded: &[(usize, SourceWrite)], rejected: &[Rejected]) -> Result<Vec<usize>, Error> {
+        let mut purged = Vec::new();
+        for (index, write) in encoded {
+            let Rejected { rejected_at_us, message, .. } = &rejected[*index];
+            let time_ms = message.timestamp_ms.unwrap_or(i64::MAX).min(rejected_at_us / 1_000);
+            purged.extend(self.session.encoder.purges.has_purged(write.write(), time_ms).await?.then_some(index));
+        }
+        Ok(purged)
     }
 
     /// Refuses each write that would replace a later write. A write comes with the time of its rejection.

@@ -7,10 +7,11 @@ use granary_catalog::CatalogView;
 use granary_proto::internal::{PartitionProgress, SourceReport};
 use granary_proto::v1::{Source, SourceDefinition};
 use granary_router::Router;
-use granary_types::{Error, FeatureGroupId};
+use granary_types::{Error, ErrorKind, FeatureGroupId};
 use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 
+use crate::claim::Claim;
 use crate::context::Context;
 use crate::encoder::Definitions;
 use crate::kafka::connection::Connection;
@@ -88,6 +89,16 @@ impl Runner {
                 == (own.source.revision, &own.group, &own.rejected_group)
         };
         self.definitions(catalog).is_some_and(is_same)
+    }
+
+    /// Claims partitions for a version of the source that knows the last purge. A later purge ends the claim.
+    pub(crate) async fn claim(&self, source: &Source, run: u32, partitions: &[u32]) -> Result<Claim, Error> {
+        let claim = Claim::acquire(&self.context.router, source.id, run, partitions).await?;
+        let catalog = self.context.router.current_catalog().await?;
+        match catalog.sources().any(|it| it.id == source.id && it.purged_at_ms > source.purged_at_ms) {
+            true => Err(Error::new(ErrorKind::Conflict, "the group was purged meanwhile")),
+            false => Ok(claim),
+        }
     }
 
     pub(crate) fn report(&self) -> SourceReport {

@@ -47,11 +47,11 @@ impl<'a> Session<'a> {
             return Err(fix_start(runner, source).await?);
         }
         runner.member.assignment().wait_for(|it| it.is_current).await.ok();
-        let claim = Arc::new(Claim::acquire(&context.router, source.id, source.run().number, partitions).await?);
+        let claim = Arc::new(runner.claim(source, source.run().number, partitions).await?);
         runner.status.lock().begin(source, first_progress(source.run(), &claim));
-        let (planned, connection, writer, engine) =
-            (definitions.clone(), runner.connection.clone(), runner.writer.clone(), Arc::clone(&context.engine));
-        let encoder = context.runtime.blocking(move || Encoder::new(planned, &connection, writer, &*engine)).await;
+        let (planned, connection, writer, shared) =
+            (definitions.clone(), runner.connection.clone(), runner.writer.clone(), context.clone());
+        let encoder = context.runtime.blocking(move || Encoder::new(planned, &connection, writer, &shared)).await;
         let encoder =
             encoder.map_err(|error| Error::new(ErrorKind::Internal, format!("plan the source: {error}")))??;
         let session = Self { runner, encoder: Arc::new(encoder), claim };
@@ -106,6 +106,7 @@ impl<'a> Session<'a> {
         {
             return Err(Halt::Changed);
         }
+        self.skip_purged(&mut piece).await?;
         self.write(&mut piece.writes).await?;
         let mut refused = Vec::new();
         for (write, message) in piece.writes.iter().zip(&mut piece.messages) {
@@ -123,6 +124,17 @@ impl<'a> Session<'a> {
         self.write(&mut refused).await?;
         refused.into_iter().try_for_each(|write| write.outcome.unwrap_or(Ok(())))?;
         self.record(&piece)
+    }
+
+    /// Leaves out the messages that are older than a purge of their records.
+    async fn skip_purged(&self, piece: &mut Piece) -> Result<(), Error> {
+        let mut is_kept = Vec::with_capacity(piece.writes.len());
+        for (write, message) in piece.writes.iter().zip(&piece.messages) {
+            let time_ms = message.as_ref().and_then(|it| it.timestamp_ms).unwrap_or(i64::MAX);
+            is_kept.push(!self.encoder.purges.has_purged(write.write(), time_ms).await?);
+        }
+        piece.retain(&is_kept);
+        Ok(())
     }
 
     /// Gives each write its outcome, however long the shards or a quota hold the writes back.

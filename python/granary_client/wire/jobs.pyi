@@ -656,3 +656,27 @@ class ViewRun(_message.Message):
     removed_keys: int
     input_versions: _containers.ScalarMap[str, int]
     def __init__(self, end_s: _Optional[int] = ..., counts_from_s: _Optional[int] = ..., job: _Optional[str] = ..., is_backfill: bool = ..., started_at_ms: _Optional[int] = ..., duration_ms: _Optional[int] = ..., rows: _Optional[int] = ..., rows_without_key: _Optional[int] = ..., removed_keys: _Optional[int] = ..., input_versions: _Optional[_Mapping[str, int]] = ...) -> None: ...
+
+class ListPurgedRecordsRequest(_message.Message):
+    __slots__ = ("feature_group", "page_token")
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    feature_group: str
+    page_token: str
+    def __init__(self, feature_group: _Optional[str] = ..., page_token: _Optional[str] = ...) -> None: ...
+
+class ListPurgedRecordsResponse(_message.Message):
+    __slots__ = ("purges", "next_page_token")
+    PURGES_FIELD_NUMBER: _ClassVar[int]
+    NEXT_PAGE_TOKEN_FIELD_NUMBER: _ClassVar[int]
+    purges: _containers.RepeatedCompositeFieldContainer[PurgedRecords]
+    next_page_token: str
+    def __init__(self, purges: _Optional[_Iterable[_Union[PurgedRecords, _Mapping]]] = ..., next_page_token: _Optional[str] = ...) -> None: ...
+
+class PurgedRecords(_message.Message):
+    __slots__ = ("purged_at_ms", "hashes")
+    PURGED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    HASHES_FIELD_NUMBER: _ClassVar[int]
+    purged_at_ms: int
+    hashes: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, purged_at_ms: _Optional[int] = ..., hashes: _Optional[_Iterable[int]] = ...) -> None: ...

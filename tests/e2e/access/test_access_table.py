@@ -122,6 +122,7 @@ GRPC = {
     "Profile": ("ReadHistory", GROUP),
     "Revert": ("WriteHistory", {**GROUP, "written_until_us": 1, "apply": True}),
     "Purge": ("PurgeRecord", {**GROUP, "records": ["1"]}),
+    "ListPurgedRecords": ("PurgeRecord", GROUP),
     "DropFeatureGroup": ("DropFeatureGroup", {"feature_group": "gone"}),
     "AcceptDataLoss": ("PurgeRecord", {**GROUP, "dry_run": True}),
     "SetRetention": ("PurgeRecord", {**GROUP, "retention_seconds": 86_400}),

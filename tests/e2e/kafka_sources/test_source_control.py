@@ -162,6 +162,27 @@ def test_a_message_that_two_runs_have_rejected_is_replayed_once(granary, broker)
     assert granary.numbers("twice") == [1] and granary.rejected("twice") == []
 
 
+def test_no_older_message_brings_a_purged_record_back(granary, broker, cluster):
+    broker.send(topic := broker.create_topic(), [*events([0, 1]), *events([5, 6], note="new")])
+    granary.define(group("erased"), source("erased", topic))
+    granary.wait("erased")
+    granary.source("pause", "erased")
+    broker.send(topic, events([10, 11]))
+    granary.run("purge", "erased", "--record", "00", "--yes")
+    broker.send(topic, events([15]))
+    granary.define(source("erased", topic, rest="AS SELECT *"))
+    granary.source("resume", "erased")
+    assert granary.numbers("erased") == [1, 11, 15]
+    granary.source("replay", "erased", "--overwrite")
+    assert granary.numbers("erased") == [1, 6, 11, 15] and granary.rejected("erased") == []
+    (records,) = cluster.directory.rglob("purged-records/*/*")
+    records.rename(away := cluster.directory / "away")
+    granary.source("reset", "erased", "--start=beginning")
+    granary.wait_for("erased", "waiting", "lost the list of the purged records")
+    away.rename(records)
+    assert granary.numbers("erased") == [1, 1, 6, 6, 11, 11, 15, 15]
+
+
 def test_too_many_rejected_messages_stop_the_source_and_none_is_lost(granary, broker):
     topic = broker.create_topic(2)
     broker.send(topic, [{"id": n, "at": TIME, "n": n, "note": "new"} for n in range(1_200)])

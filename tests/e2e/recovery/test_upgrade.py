@@ -174,7 +174,8 @@ def check_new_writes(site, ledger):
     users = [data.user(20, 5, 420), data.user(data.SOFT_DELETED, 1, 401) | {"at": "2024-01-01T12:00:00Z"}]
     payment = data.payment(12, 2100)
     site.put("users", users)
-    site.send(payment)
+    # Both messages are dated before the purge.
+    site.send(payment, data.PURGED_PAYMENT)
     check_users(site, users)
     check_payments(site, [payment])
     assert sorted(it["trips"] for it in site.tail()) == [401, 420]

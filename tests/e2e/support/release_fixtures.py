@@ -86,6 +86,7 @@ EXPIRED_VISIT = {"who": "d", "shop": 9, "at": day(1), "spent": 5}
 # The repair of a view removes the entities whose windows have passed, so only the cards of the future stay online.
 payment = lambda id, year: {"id": id, "at": f"{year}-01-01T00:{id:02d}:00Z", "card": f"{year}-{id % 2}", "amount": id * id}
 PAYMENTS, REJECTED = [payment(id, 2024 if id < 4 else 2100) for id in range(12)], b"no JSON"
+PURGED_PAYMENT = payment(50, 2100)
 
 
 def release_of(archive):
@@ -125,7 +126,7 @@ class ReleaseSite(Site):
             self.broker = self.enter_context(Broker(self.directory))
         self.broker.admin.create_topics([NewTopic("payments", 3, 1, config={"retention.ms": -1})])["payments"].result()
         connections = write_connections(self.directory / "kafka.toml", prod={"brokers": [self.broker.address]})
-        self.settings["kafka.connections"] = connections
+        self.settings |= {"kafka.connections": connections, "kafka.query_service": self.query.address}
 
     def send(self, *messages):
         """Gives the messages the same offsets and times in every run."""
@@ -140,7 +141,7 @@ class ReleaseSite(Site):
         for number, node in enumerate(self.nodes if with_nodes else [], 1):
             (self.directory / f"node-{number}").rename(node.data_dir)
             (node.data_dir / "allow-moved-data").touch()
-        self.send(*PAYMENTS, REJECTED)
+        self.send(PURGED_PAYMENT, *PAYMENTS, REJECTED)
         return self
 
     def pack(self, archive):
@@ -228,10 +229,13 @@ def write_users(site):
 
 def write_source(site):
     """The writes of the ledger cause snapshots with the source's progress."""
-    site.send(*PAYMENTS[:9])
+    site.send(PURGED_PAYMENT)
     site.run("define", SOURCE)
     site.run("feature-group", "update", "payments_in_rejected", "--no-ttl")
     site.run("offline", "retention", "payments_in_rejected", "forever")
+    site.run("source", "wait", "payments_in")
+    site.run("purge", "payments", "--record", PURGED_PAYMENT["id"])
+    site.send(*PAYMENTS[:9])
     site.run("source", "wait", "payments_in")
     Ledger().write_all(site)
     site.run("feature-view", "wait", "cards")

@@ -97,6 +97,7 @@ impl CatalogState {
                 source.run = Some(start.clone())
             }
             Change::Stop(stop) if stop.revision == source.revision => source.stop_reason.clone_from(&stop.reason),
+            Change::SetPurgedAtMs(time_ms) => source.purged_at_ms = source.purged_at_ms.max(*time_ms),
             Change::SetReplay(new) if is_next_replay(replay, *new) => source.replay = Some(*new),
             _ => return Err(Error::new(ErrorKind::Conflict, "the source was changed meanwhile, try again")),
         }

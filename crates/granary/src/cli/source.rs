@@ -52,7 +52,7 @@ pub(crate) enum SourceCommand {
     Replay {
         #[command(flatten)]
         source: Named,
-        /// Also write a message that replaces a write from after its rejection
+        /// Also write a message that replaces a later write of its record
         #[arg(long)]
         overwrite: bool,
         #[command(flatten)]

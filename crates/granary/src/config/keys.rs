@@ -295,7 +295,7 @@ keys! {
             "TOML file with the Kafka clusters that sources can name, as in docs/guides/kafka.md. It is read again every ten \
              seconds. `granary consumer` needs it, and with it `granary dev` runs a consumer too.",
         query_service: String = "127.0.0.1:7462".to_owned() =>
-            "Address (host:port) of a query service, which a replay asks whether a message would replace a later write. \
+            "Address (host:port) of a query service, which a consumer asks for purged records, and in a replay for later writes. \
              `granary dev` asks itself.",
     }
 

@@ -35,13 +35,13 @@ pub(crate) struct ErasureService {
 #[tonic::async_trait]
 impl Erasure for ErasureService {
     async fn erase(&self, request: Request<EraseRequest>) -> Result<Response<EraseResponse>, Status> {
-        let EraseRequest { shard, keys } = request.into_inner();
+        let EraseRequest { shard, keys, fenced_sources } = request.into_inner();
         let replica = self.replicas.get(ShardId(shard)).ok_or_else(|| no_replica(&self.replicas, ShardId(shard)))?;
         if !replica.store().has_slots() {
             return Err(Status::unavailable("the shard is not open yet, and a restore may still bring the records"));
         }
-        let command =
-            ShardCommand { command: Some(Command::Erase(EraseRecords { stamp: self.runtime.now_nanos(), keys })) };
+        let erase = EraseRecords { stamp: self.runtime.now_nanos(), keys, fenced_sources };
+        let command = ShardCommand { command: Some(Command::Erase(erase)) };
         let result = match replica.group().propose(command.encode_to_vec().into()).await.map_err(propose_error) {
             Ok(applied) => {
                 let reply = ShardReply::decode(applied.reply).unwrap_or_default();

@@ -147,7 +147,7 @@ async fn a_clone_must_have_exactly_the_permissions_of_its_source() {
     for path in ["old/_granary/lake-formation/t/iam-revoked", "new/_granary/lake-formation/t/stale"] {
         store.put(&Path::from(path), "{}".into()).await.expect("stored");
     }
-    open(&store, "new").await.copy_permissions(&open(&store, "old").await).await.expect("copied");
+    open(&store, "new").await.copy_restrictions(&open(&store, "old").await).await.expect("copied");
     let paths: Vec<String> = list(&store, "new").await.into_iter().map(|object| object.location.into()).collect();
     assert_eq!(paths, ["new/_granary/lake-formation/t/iam-revoked"]);
 }

@@ -300,6 +300,7 @@ impl Apply<'_> {
         self.control.last_removal = stamp;
         self.control.last_erasure = stamp;
         self.control.deleted_groups.forget_identifier();
+        erase.fenced_sources.iter().for_each(|source| self.control.sources.fence(*source));
         for record in &erase.keys {
             let slot = Slot(u16::try_from(record.slot).unwrap_or_default());
             let key = cell::key(slot, FeatureGroupId(record.feature_group), &record.record);

@@ -77,6 +77,14 @@ impl Sources {
         SourceReply { status: Status::Applied.into(), owner: command.owner, partitions }
     }
 
+    /// Refuses the writes of the present claims of a source. A consumer learns of a purge when it claims its partitions again.
+    pub(crate) fn fence(&mut self, source: u32) {
+        for (_, state) in Arc::make_mut(&mut self.0).range_mut((source, 0)..=(source, u32::MAX)) {
+            // The token of a consumer is even.
+            Arc::make_mut(state).owner |= 1;
+        }
+    }
+
     /// Forgets a source that was deleted.
     pub(crate) fn remove(&mut self, source: u32) {
         Arc::make_mut(&mut self.0).retain(|(id, _), _| *id != source);
@@ -188,6 +196,17 @@ mod tests {
             [(10, 4), (11, 3), (11, 4)].map(|(owner, offset)| sources.admit(&message(owner, offset), Slot(0)));
         assert_eq!(admissions, [Admission::Fenced, Admission::Taken, Admission::New]);
         assert_eq!(sources.apply(&command(Kind::Advance, 1, 10, 50)).status(), Status::Fenced);
+    }
+
+    #[test]
+    fn a_fenced_claim_is_refused_even_if_it_is_repeated() {
+        let mut sources = shard(&[3], 2);
+        sources.fence(6);
+        assert_eq!(sources.admit(&message(10, 4), Slot(0)), Admission::New);
+        sources.fence(7);
+        assert_eq!(sources.apply(&command(Kind::Claim, 1, 10, 0)).status(), Status::Fenced);
+        assert_eq!(sources.admit(&message(10, 4), Slot(0)), Admission::Fenced);
+        assert!(sources.apply(&command(Kind::Claim, 1, 12, 0)).partitions[0].has_taken(3));
     }
 
     #[test]

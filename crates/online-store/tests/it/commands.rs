@@ -65,7 +65,7 @@ pub(crate) fn seal(stamp: u64) -> Bytes {
 }
 
 pub(crate) fn erase(stamp: u64, record: &str) -> Bytes {
-    encode(Command::Erase(EraseRecords { stamp, keys: vec![key(record)] }))
+    encode(Command::Erase(EraseRecords { stamp, keys: vec![key(record)], ..Default::default() }))
 }
 
 pub(crate) fn free(stamp: u64, groups: &[u32], work_max: u32) -> Bytes {

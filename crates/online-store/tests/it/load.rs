@@ -90,7 +90,7 @@ fn a_piece_from_before_an_erasure_another_epoch_or_a_deletion_is_refused() {
 fn a_piece_from_before_the_empty_erasure_of_a_revert_is_refused() {
     let (_tree, store) = fresh();
     apply(&store, 1, &open_slots());
-    apply(&store, 2, &encode(Command::Erase(EraseRecords { stamp: 2 * STAMP, keys: Vec::new() })));
+    apply(&store, 2, &encode(Command::Erase(EraseRecords { stamp: 2 * STAMP, ..Default::default() })));
     let late = load(&store, piece("r", STAMP));
     assert_eq!((late.status(), read(&store, "r").stamp), (Status::Raced, 0));
     let current = LoadPiece { last_erasure: late.last_erasure, ..piece("r", 3 * STAMP) };

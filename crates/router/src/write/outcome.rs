@@ -138,7 +138,10 @@ fn write_result(
             return Err(AttemptError::permanent("write_id_reused", Error::invalid(message)));
         }
         Status::Fenced => {
-            let error = Error::new(ErrorKind::Conflict, "another consumer has claimed the partition");
+            let error = Error::new(
+                ErrorKind::Conflict,
+                "another consumer has claimed the partition, or a purge has ended the claim",
+            );
             return Err(AttemptError::permanent("fenced", error));
         }
         Status::GroupDeleted => {
