@@ -26,6 +26,8 @@ pub struct Consumer {
     context: Context,
     metrics: Metrics,
     connections: Connections,
+    /// Why the connections could not be read again.
+    reload_failure: Option<String>,
     runners: Arc<Mutex<Runners>>,
 }
 
@@ -46,7 +48,7 @@ impl Consumer {
     pub fn new(context: Context, registry: &Registry) -> Result<Self, String> {
         let (connections, metrics) =
             ((context.connections)()?, Metrics::register(registry).map_err(|error| error.to_string())?);
-        Ok(Self { context, metrics, connections, runners: Arc::default() })
+        Ok(Self { context, metrics, connections, reload_failure: None, runners: Arc::default() })
     }
 
     /// Returns a function that says how the consumer is doing with each source.
@@ -78,6 +80,7 @@ impl Consumer {
     fn reload_connections(&mut self) {
         let loaded = (self.context.connections)();
         self.metrics.reload_failed.set(loaded.is_err().into());
+        self.reload_failure = loaded.as_ref().err().cloned();
         match loaded {
             Ok(connections) => self.connections = connections,
             Err(reason) => tracing::warn!(reason, "the connections cannot be read, so the earlier connections stay"),
@@ -103,8 +106,12 @@ impl Consumer {
     /// Keeps the runner of a source, unless the source's connection has changed.
     fn runner_for(&self, source: &Source, running: Option<Running>) -> Result<Running, String> {
         let name = &source.definition().connection;
-        let connection =
-            self.connections.get(name).ok_or_else(|| format!("kafka.connections has no connection {name:?}"))?;
+        let connection = self.connections.get(name).ok_or_else(|| match &self.reload_failure {
+            Some(reason) => {
+                format!("the connection {name:?} is not known, and kafka.connections cannot be read: {reason}")
+            }
+            None => format!("kafka.connections has no connection {name:?}"),
+        })?;
         if let Some(running) = running.filter(|it| it.runner.connection == *connection && !it.task.is_finished()) {
             return Ok(running);
         }

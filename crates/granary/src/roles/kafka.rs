@@ -80,7 +80,12 @@ fn parse(text: &str) -> Result<Connections, String> {
     // The whole error would quote the line, in which somebody may have written a secret.
     let sections: BTreeMap<String, Section> = toml::from_str(text).map_err(|error| {
         let line = error.span().map_or(1, |span| text[..span.start].matches('\n').count() + 1);
-        format!("line {line}: {}", error.message())
+        // The message about a wrong type quotes the value.
+        let expected = error.message().strip_prefix("invalid ").and_then(|it| it.rsplit_once(", expected "));
+        expected.map_or_else(
+            || format!("line {line}: {}", error.message()),
+            |(_, it)| format!("line {line}: expected {it}"),
+        )
     })?;
     let connection = |(name, section): (String, Section)| {
         let connection = section.into_connection().and_then(|it| it.check().map(|()| it));
@@ -159,6 +164,7 @@ mod tests {
             ),
             ("username = 'u'\npassword = 'env:PATH'", "SASL needs username, password, and sasl_mechanism"),
             ("pasword = 'hunter2'", "line 3: unknown field `pasword`"),
+            ("librdkafka = 'sasl.password=hunter2'", "line 3: expected a map"),
             ("key_file = 'key.pem'", "certificate_file and key_file need each other"),
             ("librdkafka = { 'isolation.level' = 'read_uncommitted' }", "the option isolation.level cannot be changed"),
             ("librdkafka = { 'sasl.pasword' = 'hunter2' }", "No such configuration property"),
