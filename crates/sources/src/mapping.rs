@@ -190,12 +190,7 @@ impl Mapping {
                 debezium::check_not_base64(name, json)?;
             }
         }
-        // Base64 may look like a value of another type, such as 1234 or true.
-        if !matches!(typed.kind, FeatureType::Bytes | FeatureType::String | FeatureType::Json)
-            && row.json.has_bytes_in(json)
-        {
-            return Err(Error::invalid(format!("the field {name:?} has bytes, which only fit Bytes, String and Json")));
-        }
+        check_bytes(name, json, row.json.has_bytes_in(json), typed.kind)?;
         if typed.kind == FeatureType::Json && typed.collection.is_none() && json.starts_with('[') {
             return Ok(Some(json.into()));
         }
@@ -285,6 +280,19 @@ fn update<'a, 'json>(
             }
         }
     }
+}
+
+/// Base64 may look like a value of another type, such as 1234 or true. So bytes and such values do not stand for each other.
+fn check_bytes(name: &str, json: &str, has_bytes: bool, kind: FeatureType) -> Result<(), Error> {
+    let has_only_texts = || json.split('"').step_by(2).all(|it| !it.contains(|it: char| it.is_ascii_alphanumeric()));
+    let mistake = match kind {
+        FeatureType::Bytes if json != "null" && !has_only_texts() => "has no bytes, and no text with their Base64",
+        FeatureType::Json if !json.starts_with('"') => return Ok(()),
+        FeatureType::Bytes | FeatureType::String => return Ok(()),
+        _ if has_bytes => "has bytes, which only fit Bytes and String",
+        _ => return Ok(()),
+    };
+    Err(Error::invalid(format!("the field {name:?} {mistake}")))
 }
 
 /// The JSON of a property of a message.

@@ -88,13 +88,14 @@ def test_avro_gives_the_values_that_fastavro_has_written(granary, broker, cluste
 
 
 def test_the_base64_of_bytes_is_no_number(granary, broker, cluster):
-    schema = record("Row", id="long", n=["null", "string", "bytes"], counts={"type": "array", "items": ["long", "bytes"]}, raw="bytes")
+    schema = record("Row", id="long", n=["null", "string", "bytes"], counts={"type": "array", "items": ["long", "bytes"]}, raw=["bytes", "long"])
     digits, schema_id = base64.b64decode("1234"), cluster.registry.add(schema)
     values = [{"id": 1, "n": n, "counts": counts, "raw": digits} for n, counts in [("1234", [1]), (digits, [1]), (None, [1, digits])]]
-    broker.send(topic := broker.create_topic(), [avro(schema_id, schema, it) for it in values])
+    broker.send(topic := broker.create_topic(), [avro(schema_id, schema, it) for it in [*values, values[0] | {"raw": 1234}]])
     granary.define("CREATE FEATURE GROUP digits (id Integral KEY, n Integral, counts List<Integral>, raw Bytes)", source("digits", topic, "avro"))
     assert granary.numbers("digits") == [1234]
-    assert [it["reason"].split(",")[0] for it in granary.rejected("digits")] == [f'the field "{it}" has bytes' for it in ("n", "counts")]
+    assert [it["reason"].split(",")[0] for it in granary.rejected("digits")] == [
+        'the field "n" has bytes', 'the field "counts" has bytes', 'the field "raw" has no bytes']
 
 
 def test_debezium_keeps_a_group_equal_to_its_table(granary, broker, cluster):

@@ -4,8 +4,13 @@ use granary_types::Error;
 use serde::Deserialize;
 use serde_json::value::RawValue as Json;
 
-/// What Debezium sends in place of a large value that an update has not changed: as text, and as bytes in Base64.
-const UNAVAILABLE: [&str; 2] = ["\"__debezium_unavailable_value\"", "\"X19kZWJleml1bV91bmF2YWlsYWJsZV92YWx1ZQ==\""];
+/// What Debezium sends in place of a large value that an update has not changed: as text, as bytes in Base64, and as a UUID.
+/// An array or a map has one such element, and an array of numbers has the bytes of the text.
+const UNAVAILABLE: [&str; 3] = [
+    "\"__debezium_unavailable_value\"",
+    "\"X19kZWJleml1bV91bmF2YWlsYWJsZV92YWx1ZQ==\"",
+    "\"b68a35a7-17ad-35b3-af2a-ae46edb4545a\"",
+];
 
 /// What a delete lacks in PostgreSQL by default.
 pub(crate) const DELETE_HINT: &str = "a delete needs the key and the event time in `before`: set REPLICA IDENTITY FULL, or select debezium.changed_at as the event time";
@@ -59,7 +64,9 @@ impl<'a> Change<'a> {
 
 /// Refuses the JSON of a field that stands for a value which Debezium does not know.
 pub(crate) fn check_available(name: &str, json: &str) -> Result<(), Error> {
-    if UNAVAILABLE.contains(&json) {
+    let numbers = json.trim_matches(['[', ']']).split(',').map(|it| it.trim().parse::<f64>().ok());
+    let has_its_bytes = numbers.eq(UNAVAILABLE[0].trim_matches('"').bytes().map(|byte| Some(byte.into())));
+    if has_its_bytes || UNAVAILABLE.iter().any(|it| json.contains(it)) {
         return Err(Error::invalid(format!(
             "Debezium has left out the unchanged value of {name:?}: set REPLICA IDENTITY FULL"
         )));
@@ -82,4 +89,20 @@ pub(crate) fn check_not_base64(name: &str, json: &str) -> Result<(), Error> {
 
 fn no_envelope(reason: impl std::fmt::Display) -> Error {
     Error::invalid(format!("the value is no envelope of Debezium: {reason}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_placeholder_is_found_in_arrays_and_maps() {
+        let (text, numbers) = ("\"__debezium_unavailable_value\"", format!("{:?}", b"__debezium_unavailable_value"));
+        for json in [text, &format!("[{text}]"), &format!("{{{text}: {text}}}"), &numbers] {
+            assert!(check_available("field", json).is_err(), "{json}");
+        }
+        for json in ["\"a text about __debezium_unavailable_value\"", "[95, 95]", "[]"] {
+            assert!(check_available("field", json).is_ok(), "{json}");
+        }
+    }
 }
