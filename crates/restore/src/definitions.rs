@@ -6,7 +6,7 @@ use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::{Catalog, DeleteGroup, MetaCommand, meta_reply};
 use granary_proto::v1::FeatureGroupStatus;
 use granary_types::feature_group::TRUST_ONLINE_TAG;
-use granary_types::{Error, FeatureGroup};
+use granary_types::{Error, EventTime, FeatureGroup};
 
 use crate::source::typed;
 use crate::{Mode, Request};
@@ -35,15 +35,7 @@ pub(crate) fn restored_catalog(
     catalog.training_sets.clear();
     for source in &mut catalog.sources {
         source.is_paused = true;
-        notes.push(
-            match at.is_some_and(|at| source.run().number > 1 && at.0 / 1_000_000 < source.run().requested_at_ms) {
-                true => format!(
-                    "the source {} is paused; it was reset later, so it would resume at that start",
-                    source.name
-                ),
-                false => format!("the source {} is paused", source.name),
-            },
-        );
+        notes.push(format!("the source {} is paused", source.name));
     }
     let was_live = |group: &FeatureGroup| match at {
         Some(at) => (group.created_at_ms..group.updated_at_ms).contains(&(at.0 / 1_000_000)),
@@ -65,6 +57,23 @@ pub(crate) fn restored_catalog(
         }
     }
     Ok((catalog, notes))
+}
+
+/// Stops each source that was reset after the time up to which the restored shards are complete, because that source would not read
+/// the messages again that it had written in between. Returns a line for each such source.
+pub(crate) fn stop_reset_sources(catalog: &mut Catalog, complete_at_ms: u64) -> Vec<String> {
+    let mut notes = Vec::new();
+    for source in catalog.sources.iter_mut().filter(|it| it.run().number > 1) {
+        if source.run().requested_at_ms >= complete_at_ms {
+            let moment = EventTime::from_micros(complete_at_ms.cast_signed() * 1_000).unwrap_or(EventTime::MIN);
+            source.stop_reason = format!(
+                "the source was reset after the restored moment {moment}, so messages from before the reset may be missing: reset it \
+                 to an earlier start, or resume it at the start of that reset"
+            );
+            notes.push(format!("{}: {}", source.name, source.stop_reason));
+        }
+    }
+    notes
 }
 
 /// The names of the groups whose [`TRUST_ONLINE_TAG`] may rely on writes that the restored shards lack. The tag's value

@@ -8,7 +8,7 @@ use granary_offline_store::Warehouse;
 use granary_proto::internal::Catalog;
 use granary_types::{ClusterId, Error, ErrorKind, StreamId};
 
-use crate::definitions::{restored_catalog, untrusted_groups, untrusted_note};
+use crate::definitions::{restored_catalog, stop_reset_sources, untrusted_groups, untrusted_note};
 use crate::{Mode, Request, Source, unfinished_jobs};
 
 /// What the shards are filled from.
@@ -79,17 +79,16 @@ impl Plan {
         let points = || replay.points.values();
         let was_frozen = at.is_none() && points().all(|point| point.is_read_only);
         let at_end = catalog_at_end(&inventory).await?.map(Box::new);
-        let (restored_catalog, mut notes) = restored_catalog(request, &catalog, at_end.as_deref())?;
+        let complete_at_ms =
+            points().map(|point| point.complete_at_ms).chain(at.map(|at| at.0 / 1_000_000)).min().unwrap_or(0);
+        let (mut restored_catalog, mut notes) = restored_catalog(request, &catalog, at_end.as_deref())?;
+        notes.extend(stop_reset_sources(&mut restored_catalog, complete_at_ms));
         let untrusted_groups =
             untrusted_groups(&CatalogView::from_wire(&restored_catalog)?, at_end.as_deref().filter(|_| was_frozen));
         notes.extend(untrusted_groups.iter().map(String::as_str).map(untrusted_note));
         let mut summary = Summary {
             source: inventory.archive.cluster,
-            complete_at_ms: points()
-                .map(|point| point.complete_at_ms)
-                .chain(at.map(|at| at.0 / 1_000_000))
-                .min()
-                .unwrap_or(0),
+            complete_at_ms,
             was_frozen,
             source_shards: points().len(),
             salvaged_shards: points().filter(|point| at.is_none() && point.digest.is_none()).count(),
@@ -99,8 +98,7 @@ impl Plan {
             notes,
         };
         let last_ms = points().map(|point| point.complete_at_ms).max().filter(|_| at.is_none());
-        let first_ms = summary.complete_at_ms;
-        summary.notes.extend(unfinished_jobs::check(request, first_ms, last_ms.unwrap_or(first_ms)).await?);
+        summary.notes.extend(unfinished_jobs::check(request, complete_at_ms, last_ms.unwrap_or(complete_at_ms)).await?);
         Ok(Self { catalog, restored_catalog, untrusted_groups, inventory, replay, erasures, summary })
     }
 }

@@ -8,8 +8,11 @@ use futures::{StreamExt, TryStreamExt, stream};
 use granary_backup::{Archiver, Coverage, Metrics};
 use granary_catalog::CatalogView;
 use granary_offline_store::{Claim, Owner, Warehouse};
+use granary_proto::internal::change_source::Change;
 use granary_proto::internal::meta_command::Command;
-use granary_proto::internal::{AdvanceRestore, BackupErasures, BackupSettings, BeginRestore, RestorePhase, UpdateTags};
+use granary_proto::internal::{
+    AdvanceRestore, BackupErasures, BackupSettings, BeginRestore, ChangeSource, RestorePhase, StopSource, UpdateTags,
+};
 use granary_proto::v1::UpdateTagsRequest;
 use granary_types::feature_group::TRUST_ONLINE_TAG;
 use granary_types::{Error, ErrorKind, FeatureGroupId, WriteStamp};
@@ -115,12 +118,26 @@ impl Restore {
             begin.lost_shards.extend(&plan.catalog.recovery().restoring_shards);
             begin.phase = plan.catalog.recovery().phase;
             begin.lost_nodes = nodes.iter().map(|node| node.0).collect();
+            self.stop_sources(plan).await?;
         } else {
             begin.source = Some(plan.restored_catalog.clone());
             begin.shards = self.request.shard_count.unwrap_or(self.client.catalog().shards().len() as u32);
         }
         self.client.propose(Command::BeginRestore(Box::new(begin))).await?;
         self.check_is_last_attempt(attempt)
+    }
+
+    /// Stops the sources that the plan stops, in a cluster that keeps its catalog.
+    async fn stop_sources(&self, plan: &Plan) -> Result<(), Error> {
+        for source in &plan.restored_catalog.sources {
+            if plan.catalog.source(&source.name).is_ok_and(|it| it.stop_reason != source.stop_reason) {
+                let stop = Change::Stop(StopSource { revision: source.revision, reason: source.stop_reason.clone() });
+                self.client
+                    .propose(Command::ChangeSource(ChangeSource { source: source.id, change: Some(stop) }))
+                    .await?;
+            }
+        }
+        Ok(())
     }
 
     fn check_is_last_attempt(&self, attempt: u64) -> Result<Arc<CatalogView>, Error> {

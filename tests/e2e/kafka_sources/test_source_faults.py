@@ -9,12 +9,13 @@ import contextlib
 import itertools
 import os
 import threading
+import time
 import types
 
 import pytest
 
 from brokers import Broker, MockCluster, write_connections
-from restores import Sites, kill, start
+from restores import Sites, kill, start, time_text
 from servers import paused, wait_until
 from source_commands import PATIENCE, Commands, source
 
@@ -184,3 +185,13 @@ def test_a_restore_to_other_shards_reads_the_lost_messages_again(story):
     assert new.restore("--yes", "--shard-count=5")["proof"]["shards"] == 5
     new.serve().add("consumer").start()
     story.producer.check(new)
+    story.site = new
+
+
+def test_a_clone_of_a_time_before_a_reset_stops_the_source(story):
+    old, clone = story.site, story.sites("clone", lake="staging", nodes=1, settings=story.settings).await_restore()
+    before = time_text(time.time())
+    Commands(old).source("reset", "payments", "--start=end")
+    old.wait_for_backup()
+    clone.restore("--yes", f"--clone={old.lake.as_uri()}", f"--at={before}", "--shard-count=1")
+    Commands(clone.serve()).wait_for("payments", "stopped", "was reset after the restored moment")
