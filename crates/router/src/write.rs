@@ -24,6 +24,7 @@ use granary_shard_client::Deadline;
 use granary_types::record::RawValue;
 use granary_types::{
     ClusterId, Epoch, Error, ErrorKind, EventTime, FeatureGroup, FeatureType, ShardId, Slot, Targets, Ttl, WriteId,
+    WriteStamp,
 };
 
 use crate::attempts::Attempts;
@@ -78,6 +79,8 @@ pub struct WriteAck {
     pub shard: ShardId,
     /// The index of its Raft entry, or of the entry that recognised it as a retry.
     pub raft_index: u64,
+    /// Its stamp. Zero for the retry of a source's write.
+    pub stamp: WriteStamp,
     /// Whether it became the online value. False if the record has a newer event time, and for a retry of a write that
     /// was applied before without the router knowing it.
     pub became_online: bool,

@@ -4,7 +4,7 @@
 //! partition that no topic has, whose offsets are hashes of the messages' ids. So after a crash between the two writes, the
 //! next claim says which messages only lack their delete.
 
-use std::collections::HashSet;
+use std::collections::HashMap;
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,8 +14,8 @@ use granary_proto::internal::SourceOffset;
 use granary_proto::internal::change_source::Change;
 use granary_proto::v1::SourceReplay;
 use granary_router::{Consistency, GetCommand, ListCommand, OnlineState, SourceWrite};
-use granary_types::{Error, ErrorKind, FeatureGroup, Write, WriteKind};
-use tokio::sync::OnceCell;
+use granary_types::{Error, ErrorKind, FeatureGroup, Write, WriteKind, WriteStamp};
+use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::claim::Claim;
@@ -32,6 +32,10 @@ const MESSAGES_PER_ROUND: usize = 128;
 const MESSAGES_MAX: usize = 1_000_000;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
+/// Each wait makes the compactor commit to the table.
+const TABLE_WAIT_INTERVAL: Duration = Duration::from_secs(3);
+const FRUITLESS_ATTEMPTS_MAX: usize = 5;
+const KEEPS_CHANGING: &str = "other writes kept changing the record during the replay: replay again";
 const WOULD_REPLACE: &str = "the message would replace a later write of its record: replay with --overwrite";
 
 /// The writes that a replay makes for a message.
@@ -44,10 +48,19 @@ enum Step {
 struct Replay<'a> {
     session: &'a Session<'a>,
     result: SourceReplay,
-    /// The hashes of the records that this replay has written.
-    written: HashSet<u64>,
-    /// The result of the wait until the table has the writes from before this replay.
-    table_wait: OnceCell<Result<(), Error>>,
+    /// The stamp of the last online version that this replay has written, by the hash of its record.
+    own_stamps: HashMap<u64, WriteStamp>,
+    /// When the replay waits again until the table has all writes; or why the last wait has failed.
+    next_table_wait: Result<Instant, Error>,
+}
+
+/// The write of a message that replaces no later write in the table.
+struct Candidate {
+    /// The index of the message in its round.
+    index: usize,
+    write: SourceWrite,
+    /// Writes up to this time, in microseconds since the Unix epoch, are known to be earlier than the message.
+    known_until_us: i64,
 }
 
 impl Session<'_> {
@@ -63,7 +76,8 @@ impl Session<'_> {
                 }
                 continue;
             };
-            let mut replay = Replay { session: self, result, written: HashSet::new(), table_wait: OnceCell::new() };
+            let next_table_wait = Ok(context.runtime.instant());
+            let mut replay = Replay { session: self, result, own_stamps: HashMap::new(), next_table_wait };
             while let Err(error) = replay.run().await {
                 tracing::warn!(source = source.name, %error, "the replay fails, and is tried again");
                 context.runtime.sleep(RETRY_PAUSE).await;
@@ -85,7 +99,11 @@ impl Replay<'_> {
     async fn run(&mut self) -> Result<(), Error> {
         self.result.still_rejected = 0;
         let all = self.list().await?;
-        for ids in all.chunks(MESSAGES_PER_ROUND) {
+        let mut rest = &all[..];
+        while !rest.is_empty() {
+            // A round that waited for its quota would rely on an old check.
+            let most = self.session.runner.writer.wait_for_write_quota(self.group().id).await;
+            let ids = rest.split_off(..most.min(MESSAGES_PER_ROUND).min(rest.len())).expect("so many ids are left");
             let claim = self.claim().await?;
             let (repeated, rejected) = self.find_repeated(self.get(ids).await?, &all).await?;
             self.settle(&claim, repeated.into_iter().map(|it| (it, Ok(())))).await?;
@@ -184,20 +202,75 @@ impl Replay<'_> {
             Ok(purged) => encoded.retain(|(index, _)| !purged.contains(index)),
             Err(error) => encoded.drain(..).for_each(|(index, _)| results[index] = Err(error.clone())),
         }
-        if !self.result.overwrites && !encoded.is_empty() {
-            let writes: Vec<_> =
-                encoded.iter().map(|(index, it)| (it.write(), rejected[*index].rejected_at_us)).collect();
-            let checked = self.check_overwrites(&writes).await?;
-            encoded.iter().zip(checked).for_each(|((index, _), result)| results[*index] = result);
-            encoded.retain(|(index, _)| results[*index].is_ok());
-        }
-        let (indexes, mut writes): (Vec<_>, Vec<_>) = encoded.into_iter().unzip();
-        self.session.write(&mut writes).await?;
-        for (index, write) in indexes.into_iter().zip(writes) {
-            self.written.insert(xxh3_64(write.write().record.as_bytes()));
-            results[index] = write.outcome.expect("the write was sent");
+        for (index, result) in self.write_unless_later(encoded, rejected).await? {
+            results[index] = result;
         }
         Ok(results)
+    }
+
+    /// Writes each message that replaces no later write. Returns the index and the result of each message.
+    async fn write_unless_later(
+        &mut self,
+        encoded: Vec<(usize, SourceWrite)>,
+        rejected: &[Rejected],
+    ) -> Result<Vec<(usize, Result<(), Error>)>, Error> {
+        let writes: Vec<_> = encoded.iter().map(|(index, it)| (it.write(), rejected[*index].rejected_at_us)).collect();
+        let rivals = match self.rivals(&writes).await {
+            Ok(rivals) => rivals,
+            Err(error) => return Ok(encoded.iter().map(|(index, _)| (*index, Err(error.clone()))).collect()),
+        };
+        let (mut open, mut results, mut fruitless) = (Vec::new(), Vec::new(), 0);
+        for ((index, write), rivals) in encoded.into_iter().zip(rivals) {
+            let known_until_us = rivals.last_stamp_us.max(rejected[index].rejected_at_us);
+            match rivals.is_any_later {
+                true => results.push((index, Err(Error::invalid(WOULD_REPLACE)))),
+                false => open.push(Candidate { index, write, known_until_us }),
+            }
+        }
+        while !open.is_empty() && fruitless < FRUITLESS_ATTEMPTS_MAX {
+            let count = open.len();
+            open = self.attempt(open, &mut results).await?;
+            fruitless += usize::from(open.len() == count);
+        }
+        results.extend(open.iter().map(|it| (it.index, Err(Error::invalid(KEEPS_CHANGING)))));
+        Ok(results)
+    }
+
+    /// Checks the online records, and writes on condition that they have not changed since. Returns the candidates whose records have.
+    async fn attempt(
+        &mut self,
+        mut candidates: Vec<Candidate>,
+        results: &mut Vec<(usize, Result<(), Error>)>,
+    ) -> Result<Vec<Candidate>, Error> {
+        let (context, group) = (&self.session.runner.context, self.group());
+        if !self.result.overwrites && group.online.is_some() {
+            let records: Vec<_> = candidates.iter().map(|it| it.write.write().record.text()).collect();
+            let now = WriteStamp(context.runtime.now_nanos());
+            let mut states = context.router.online_states(group, &records).await?.into_iter();
+            candidates.retain_mut(|candidate| {
+                let state = states.next().expect("each record has a state");
+                let is_replacing = self.replaces(candidate, &state);
+                results.extend(is_replacing.then(|| (candidate.index, Err(Error::invalid(WOULD_REPLACE)))));
+                candidate.write.based_on = self.condition(candidate.write.write(), &state, now);
+                !is_replacing
+            });
+        }
+        let (others, mut writes): (Vec<_>, Vec<_>) =
+            candidates.into_iter().map(|it| ((it.index, it.known_until_us), it.write)).unzip();
+        self.session.write(&mut writes).await?;
+        let mut changed = Vec::new();
+        for ((index, known_until_us), mut write) in others.into_iter().zip(writes) {
+            match write.outcome.take().expect("the write was sent") {
+                Err(error) if error.kind.is_temporary() => changed.push(Candidate { index, write, known_until_us }),
+                Err(reason) => results.push((index, Err(reason))),
+                Ok(ack) => {
+                    self.own_stamps
+                        .extend(ack.became_online.then(|| (xxh3_64(write.write().record.as_bytes()), ack.stamp)));
+                    results.push((index, Ok(())));
+                }
+            }
+        }
+        Ok(changed)
     }
 
     async fn encode(&self, claim: &Claim, rejected: &[Rejected]) -> Result<Vec<Outcome<SourceWrite>>, Error> {
@@ -232,40 +305,35 @@ impl Replay<'_> {
         Ok(purged)
     }
 
-    /// Refuses each write that would replace a later write. A write comes with the time of its rejection.
-    async fn check_overwrites(&self, writes: &[(&Write, i64)]) -> Result<Vec<Result<(), Error>>, Error> {
-        let (context, group) = (&self.session.runner.context, self.group());
-        let rivals = match self.rivals(writes).await {
-            Ok(rivals) => rivals,
-            Err(error) => return Ok(vec![Err(error); writes.len()]),
-        };
-        let records: Vec<_> = writes.iter().map(|(write, _)| write.record.text()).collect();
-        let states =
-            if group.online.is_some() { context.router.online_states(group, &records).await? } else { Vec::new() };
-        let check = |(index, ((write, rejected_at_us), rivals)): (usize, (&(&Write, i64), Rivals))| {
-            let known_until_us = rivals.last_stamp_us.max(*rejected_at_us);
-            let is_replaced_online = states.get(index).is_some_and(|it| self.replaces(write, it, known_until_us));
-            if rivals.is_any_later || is_replaced_online { Err(Error::invalid(WOULD_REPLACE)) } else { Ok(()) }
-        };
-        Ok(writes.iter().zip(rivals).enumerate().map(check).collect())
-    }
-
-    async fn rivals(&self, writes: &[(&Write, i64)]) -> Result<Vec<Rivals>, Error> {
-        let (service, group) = (&self.session.runner.context.query_service, self.group());
-        if group.offline.is_none() {
+    /// What the table has of the writes that compete with these writes. A write comes with the time of its rejection.
+    async fn rivals(&mut self, writes: &[(&Write, i64)]) -> Result<Vec<Rivals>, Error> {
+        let (context, group) = (&self.session.runner.context, &self.session.encoder.definitions.group);
+        if self.result.overwrites || group.offline.is_none() || writes.is_empty() {
             return Ok(vec![Rivals::default(); writes.len()]);
         }
-        self.table_wait.get_or_init(|| history::wait_for_table(service, group)).await.clone()?;
-        history::rivals(service, group, writes).await
+        if self.next_table_wait.clone()? <= context.runtime.instant() {
+            let waited = history::wait_for_table(&context.query_service, group).await;
+            self.next_table_wait = waited.clone().map(|()| context.runtime.instant() + TABLE_WAIT_INTERVAL);
+            waited?;
+        }
+        history::rivals(&context.query_service, group, writes).await
     }
 
-    /// Whether a write replaces an online version from after a time, which this replay has not written itself.
-    fn replaces(&self, write: &Write, state: &OnlineState, after_us: i64) -> bool {
-        let uses_write_time = self.group().uses_write_time;
+    /// Whether a write replaces an online version that the table does not have yet, and that this replay has not written itself.
+    fn replaces(&self, candidate: &Candidate, state: &OnlineState) -> bool {
+        let (write, uses_write_time) = (candidate.write.write(), self.group().uses_write_time);
         let replaced = state.version.filter(|it| uses_write_time || it.event_time == write.event_time);
         let undone = state.hard_delete.filter(|it| uses_write_time || it.event_time >= write.event_time);
-        !self.written.contains(&xxh3_64(write.record.as_bytes()))
-            && replaced.iter().chain(&undone).any(|it| it.stamp.micros() > after_us)
+        let own = self.own_stamps.get(&xxh3_64(write.record.as_bytes()));
+        replaced.iter().chain(&undone).any(|it| it.stamp.micros() > candidate.known_until_us && Some(&it.stamp) != own)
+    }
+
+    /// The stamp after which the online record must not have changed. A write behind a newer event needs no such condition, which
+    /// a busy record would never meet.
+    fn condition(&self, write: &Write, state: &OnlineState, read_at: WriteStamp) -> Option<WriteStamp> {
+        let is_behind =
+            !self.group().uses_write_time && state.version.is_some_and(|it| it.event_time > write.event_time);
+        (!is_behind).then_some(if state.changed_at.0 > 0 { state.changed_at } else { read_at })
     }
 
     /// Deletes the messages that are done from the rejected messages, and gives the others their present reasons.

@@ -122,7 +122,7 @@ impl<'a> Session<'a> {
             }
         }
         self.write(&mut refused).await?;
-        refused.into_iter().try_for_each(|write| write.outcome.unwrap_or(Ok(())))?;
+        refused.into_iter().try_for_each(|write| write.outcome.transpose().map(drop))?;
         self.record(&piece)
     }
 

@@ -151,6 +151,22 @@ def test_a_replay_replaces_earlier_writes_and_no_later_ones(granary, broker):
     assert [it["n"] for it in granary.sql("SELECT n FROM events(fixed) WHERE id <> 'd' ORDER BY n")] == [2, 4, 5, 6, 7]
 
 
+def test_a_replay_keeps_the_corrections_that_are_written_meanwhile(granary, broker, cluster):
+    """Whichever of the two writes of a record comes first, the correction must stay."""
+    records, client = range(100), cluster.router.client(cluster.admin)
+    broker.send(topic := broker.create_topic(), [{"id": key, "at": TIME, "n": 0, "note": "new"} for key in records])
+    granary.define(group("raced"), source("raced", topic))
+    granary.wait("raced")
+    granary.define(source("raced", topic, rest="AS SELECT *"))
+    granary.run("quota", "set", "--principal=source:raced_in", "--writes-per-second=40")
+    client.call("ReplaySource", name="raced_in")
+    wait_until(lambda: cluster.router.samples('granary_source_messages_total{outcome="replayed",source="raced_in"') > [0], PATIENCE, "a replay")
+    (file := cluster.directory / "corrections.jsonl").write_text("\n".join(json.dumps({"id": key, "at": TIME, "n": 1}) for key in records))
+    granary.run("ingest", file, "--group=raced")
+    wait_until(lambda: granary.source("describe", "raced")["replay"]["is_done"], PATIENCE, "the end of the replay", pause=0.2)
+    assert [it["record"]["n"] for it in granary.run("scan", "raced")] == ["1"] * len(records)
+
+
 def test_a_message_that_two_runs_have_rejected_is_replayed_once(granary, broker):
     broker.send(topic := broker.create_topic(), events([1], note="new"))
     granary.define(group("twice"), source("twice", topic))

@@ -125,7 +125,8 @@ pub(crate) fn check_from_router(write: &Write) -> Result<(), Error> {
     if write.kind() == WriteKind::Expiry {
         return Err(Error::invalid("only a shard's leader removes expired records"));
     }
-    if write.based_on != 0 {
+    // The replay of a source's message is a whole record, whose condition only makes it yield.
+    if write.based_on != 0 && (write.source.is_none() || is_update(write)) {
         return Err(Error::invalid("only a shard's leader merges updates"));
     }
     Ok(())

@@ -5,7 +5,7 @@ use granary_proto::internal::write_outcome::Status;
 use granary_shard_client::ShardCallError;
 use granary_types::feature_group::TRUST_ONLINE_TAG;
 use granary_types::record::{RECORD_LEN_MAX, WRITABLE_PART_LEN_MAX};
-use granary_types::{ClusterId, Error, ErrorKind, ShardId};
+use granary_types::{ClusterId, Error, ErrorKind, ShardId, WriteStamp};
 
 use crate::WriteAck;
 use crate::batching::write_batcher::AppliedWrites;
@@ -15,6 +15,8 @@ pub(crate) const WRONG_SHARD: &str = "wrong_shard";
 
 /// The reason of a put that a forgotten version of its record may outrank.
 pub(super) const BEFORE_WATERMARK: &str = "before_watermark";
+/// The reason of a conditional write whose record has changed.
+pub(super) const RACED: &str = "raced";
 const READ_ONLY: &str =
     "the cluster is read-only: it is frozen by `granary cluster freeze`, or a restore is running or has replaced it";
 
@@ -127,7 +129,7 @@ fn write_result(
         }
         Status::Raced => {
             let error = Error::new(ErrorKind::Unavailable, "too many writes to the record at the same time");
-            return Err(AttemptError::retryable("raced", error));
+            return Err(AttemptError::retryable(RACED, error));
         }
         Status::Changed => {
             let error = Error::new(ErrorKind::Conflict, "the record was written to in the meantime");
@@ -163,7 +165,7 @@ fn write_result(
             return Err(AttemptError::permanent("row_unreadable", Error::new(ErrorKind::Internal, message)));
         }
     };
-    Ok(WriteAck { cluster, shard, raft_index, became_online, newer_event_time })
+    Ok(WriteAck { cluster, shard, raft_index, stamp: WriteStamp(outcome.stamp), became_online, newer_event_time })
 }
 
 fn cannot_keep_features(status: Status, newer_event_time: &str) -> AttemptError {

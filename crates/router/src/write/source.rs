@@ -13,20 +13,23 @@ use granary_shard_client::{ReplicaCallError, ReplicaPolicy, not_leader};
 use granary_types::record::RawValue;
 use granary_types::{
     Error, ErrorKind, FeatureGroup, FeatureGroupId, Idempotency, ShardId, Targets, Write, WriteId, WriteKind,
+    WriteStamp,
 };
 
 use super::encoded_record::EncodedRecord;
-use super::outcome::BEFORE_WATERMARK;
+use super::outcome::{BEFORE_WATERMARK, RACED};
 use super::validate::resolve_ttl;
-use crate::{Router, WriteClass};
+use crate::{Router, WriteAck, WriteClass};
 
 /// A checked write that is made from a message.
 #[derive(Debug)]
 pub struct SourceWrite {
     write: Write,
     offset: SourceOffset,
+    /// If set, the outcome is `Unavailable` if the online record has changed after this stamp.
+    pub based_on: Option<WriteStamp>,
     /// `None` until a shard has taken the write, or has refused its values.
-    pub outcome: Option<Result<(), Error>>,
+    pub outcome: Option<Result<WriteAck, Error>>,
 }
 
 impl SourceWrite {
@@ -55,7 +58,7 @@ impl Router {
         let targets = Targets { online: group.online.is_some(), offline: group.offline.is_some() };
         let write =
             Write { id, idempotency: Idempotency::of_unique(id), ..self.complete(group, record, None, targets, None)? };
-        Ok(SourceWrite { write, offset, outcome: None })
+        Ok(SourceWrite { write, offset, based_on: None, outcome: None })
     }
 
     /// Waits until the quotas of the caller and of a group have room, and returns how many writes to send at most.
@@ -92,12 +95,15 @@ impl Router {
         let (settings, mut rest) = (&self.context.settings, &mut writes[..]);
         while !rest.is_empty() {
             let (mut messages, mut bytes) = (Vec::new(), 0);
-            for SourceWrite { write, offset, .. } in rest.iter().take(settings.batch_writes_max).map(|it| &**it) {
+            for SourceWrite { write, offset, based_on, .. } in
+                rest.iter().take(settings.batch_writes_max).map(|it| &**it)
+            {
                 bytes += write.row.len();
                 if bytes > settings.batch_bytes_max && !messages.is_empty() {
                     break;
                 }
-                let mut message = granary_proto::internal::Write { source: Some(*offset), ..write_to_wire(write) };
+                let mut message = write_to_wire(write);
+                (message.source, message.based_on) = (Some(*offset), based_on.map_or(0, |stamp| stamp.0));
                 self.route(write.slot, &mut message);
                 messages.push(message);
             }
@@ -107,11 +113,13 @@ impl Router {
             let (now, mut failure) = (self.context.runtime.instant(), None);
             for (write, result) in sent.iter_mut().zip(results) {
                 match result {
-                    Ok(_) => {
+                    Ok(ack) => {
                         self.charge_paced_write(&write.write, now);
-                        write.outcome = Some(Ok(()));
+                        write.outcome = Some(Ok(ack));
                     }
-                    Err(failed) if failed.reason == BEFORE_WATERMARK => write.outcome = Some(Err(failed.error)),
+                    Err(failed) if [BEFORE_WATERMARK, RACED].contains(&failed.reason) => {
+                        write.outcome = Some(Err(failed.error))
+                    }
                     Err(failed) => failure = failure.or(Some(failed.error)),
                 }
             }
