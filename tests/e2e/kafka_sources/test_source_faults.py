@@ -87,7 +87,8 @@ def story(tmp_path_factory):
         story.site = sites("first", nodes=3, shards=12, settings=settings).start().connect()
         story.site.settings["kafka.query_service"] = story.site.query.address
         story.granary = Commands(story.site)
-        story.granary.define(DEFINITIONS, source("payments", story.producer.topic))
+        # A new cluster refuses sources until its version has risen.
+        story.site.call("Define", sql=f"{DEFINITIONS}; {source('payments', story.producer.topic)}")
         story.consumers = [story.site.add("consumer") for _ in range(2)]
         yield story
 
