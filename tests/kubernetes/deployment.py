@@ -148,7 +148,7 @@ class Granary:
     def restarts(self):
         """How often the containers of each pod have ended, if they have."""
         ends = {}
-        for pod in self.get("pods", "-l", f"{COMPONENT} in (node, router, compactor, query, controller)"):
+        for pod in self.get("pods", "-l", f"{COMPONENT} in (node, router, compactor, query, consumer, controller)"):
             for container in pod["status"].get("containerStatuses", []):
                 has_ended = "terminated" in container["state"] and "deletionTimestamp" not in pod["metadata"]
                 ends[pod["metadata"]["name"]] = container["restartCount"] + has_ended

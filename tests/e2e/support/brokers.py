@@ -136,7 +136,10 @@ def frame(body):
 
 
 class Gateway(Serving, socketserver.TCPServer):
-    """In front of one broker on 127.0.0.1. With a password, it passes on no request before the client has logged in by SASL."""
+    """In front of one broker on 127.0.0.1. With a password, it passes on no request before the client has logged in by SASL.
+
+    It replaces the broker's address in responses, so its `host` must have nine characters too.
+    """
 
     API_VERSIONS, SASL_HANDSHAKE, SASL_AUTHENTICATE, AUTHENTICATION_FAILED = 18, 17, 36, 58
 
@@ -151,8 +154,8 @@ class Gateway(Serving, socketserver.TCPServer):
                         self.wfile.write(frame(request[4:8] + self.authenticate(key, request)))
                     elif self.is_known or key == gateway.API_VERSIONS:
                         broker.sendall(frame(request))
-                        ports = (b"127.0.0.1" + port.to_bytes(4, "big") for port in (gateway.broker_port, gateway.port))
-                        self.wfile.write(frame(read_frame(responses).replace(*ports)))
+                        addresses = (host.encode() + port.to_bytes(4, "big") for host, port in (broker.getpeername(), gateway.server_address))
+                        self.wfile.write(frame(read_frame(responses).replace(*addresses)))
                     else:
                         return
 
@@ -184,11 +187,11 @@ class Gateway(Serving, socketserver.TCPServer):
             self.is_known = client_first.startswith("n=granary,") and proof == encode(expected)
             yield f"v={encode(sign(sign(salted, 'Server Key'), message))}" if self.is_known else None
 
-    def __init__(self, broker, password=None, **tls):
-        super().__init__(("127.0.0.1", 0), self.Handler)
+    def __init__(self, broker, password=None, host="127.0.0.1", **tls):
+        super().__init__((host, 0), self.Handler)
         self.broker_port, self.password = int(broker.address.rsplit(":", 1)[1]), password
         self.serve(**tls)
-        self.address = f"127.0.0.1:{self.port}"
+        self.address = f"{host}:{self.port}"
 
 
 class Registry(Serving, http.server.HTTPServer):
