@@ -160,7 +160,7 @@ def test_a_replay_keeps_the_corrections_that_are_written_meanwhile(granary, brok
     granary.define(source("raced", topic, rest="AS SELECT *"))
     granary.run("quota", "set", "--principal=source:raced_in", "--writes-per-second=40")
     client.call("ReplaySource", name="raced_in")
-    wait_until(lambda: cluster.router.samples('granary_source_messages_total{outcome="replayed",source="raced_in"') > [0], PATIENCE, "a replay")
+    wait_until(lambda: granary.run("scan", "raced"), PATIENCE, "the first write of the replay")
     (file := cluster.directory / "corrections.jsonl").write_text("\n".join(json.dumps({"id": key, "at": TIME, "n": 1}) for key in records))
     granary.run("ingest", file, "--group=raced")
     wait_until(lambda: granary.source("describe", "raced")["replay"]["is_done"], PATIENCE, "the end of the replay", pause=0.2)
