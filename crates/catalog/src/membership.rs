@@ -120,7 +120,10 @@ impl Membership {
         if self.cluster_version >= needed {
             return Ok(());
         }
-        let message = format!("{subject} need a newer cluster version: upgrade all nodes, and resume paused moves");
+        let message = match self.cluster_version {
+            0 => format!("the cluster is still being created, and {subject} must wait until all its nodes are up"),
+            _ => format!("{subject} need a newer cluster version: upgrade all nodes, and resume paused moves"),
+        };
         Err(granary_types::Error::new(granary_types::ErrorKind::Unavailable, message))
     }
 

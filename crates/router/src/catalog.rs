@@ -97,7 +97,8 @@ impl Router {
         context.view().check_restored()
     }
 
-    /// Refuses a change that not all nodes know yet. `subject` is a noun in the plural.
+    /// Refuses a change that not all nodes know yet. `subject` is a noun in the plural. A new cluster gets its version a moment
+    /// after it has begun to respond, and this call waits for that version.
     ///
     /// # Errors
     /// `Unavailable`.
@@ -105,6 +106,8 @@ impl Router {
         let check = || self.context.view().membership().check_version(needed, subject);
         if check().is_err() {
             self.sync_catalog(None).await?;
+            let (mut catalog, limit) = (self.context.catalog.clone(), self.context.settings.catalog_wait);
+            granary_catalog::watch::wait_for(&mut catalog, |it| it.membership().cluster_version > 0, limit).await.ok();
         }
         check()
     }

@@ -31,8 +31,6 @@ def cluster(tmp_path_factory):
         admin = cluster.start(cluster.authentication).router.client(cluster.admin)
         actions = ", ".join(f'Action::"{group}"' for group in ("Read", "Write", "Describe", "Manage", "Athena", "S3"))
         admin.call("PutPolicy", name="teams", text=f"permit (principal, action in [{actions}], resource);")
-        wait_until(lambda: admin.status("SetQuota", name="admin") == "OK", 60, "the cluster version has quotas")
-        admin.call("DeleteQuota", name="admin")
         yield cluster
 
 

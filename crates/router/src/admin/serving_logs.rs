@@ -26,8 +26,11 @@ impl Router {
         let details =
             json!({ "version": request.version, "logged_share": request.share, "log": request.feature_group });
         let audit = self.caller.authorize_change(Action::UpdateFeatureService, service, details)?;
-        let synced = self.sync_catalog(None).await;
-        let command = match synced.and_then(|()| self.logging_command(&self.context.view(), &request)) {
+        let synced = async {
+            self.sync_catalog(None).await?;
+            self.check_cluster_version(MONITORING_VERSION, "serving logs").await
+        };
+        let command = match synced.await.and_then(|()| self.logging_command(&self.context.view(), &request)) {
             Ok(command) => Command::SetServingLog(Box::new(command)),
             Err(refused) => return audit.finish(Err(refused)),
         };
@@ -39,7 +42,6 @@ impl Router {
         catalog: &CatalogView,
         request: &v1::SetServingLogRequest,
     ) -> Result<SetServingLog, Error> {
-        catalog.membership().check_version(MONITORING_VERSION, "serving logs")?;
         let (name, share) = (&request.feature_service, request.share);
         if !(0.0..=1.0).contains(&share) {
             return Err(Error::invalid(format!("the share of the logged reads is from 0 to 1: share={share}")));
