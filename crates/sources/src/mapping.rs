@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use granary_expressions::{Engine, Program};
 use granary_ingest::columns::convert_value;
-use granary_ingest::{LocalZone, parse_json_value};
+use granary_ingest::{LocalZone, check_quoted, is_unquoted, parse_json_value};
 use granary_proto::convert::expression_from_wire;
 use granary_proto::v1::{self, SourceDefinition};
 use granary_row::Cells;
@@ -190,7 +190,10 @@ impl Mapping {
                 debezium::check_not_base64(name, json)?;
             }
         }
-        check_bytes(name, json, row.json.has_bytes_in(json), typed.kind)?;
+        check_quoted(typed, || is_unquoted(json))?;
+        if row.json.has_bytes_in(json) {
+            check_takes_bytes(name, json, typed.kind)?;
+        }
         if typed.kind == FeatureType::Json && typed.collection.is_none() && json.starts_with('[') {
             return Ok(Some(json.into()));
         }
@@ -282,17 +285,13 @@ fn update<'a, 'json>(
     }
 }
 
-/// Base64 may look like a value of another type, such as 1234 or true. So bytes and such values do not stand for each other.
-fn check_bytes(name: &str, json: &str, has_bytes: bool, kind: FeatureType) -> Result<(), Error> {
-    let has_only_texts = || json.split('"').step_by(2).all(|it| !it.contains(|it: char| it.is_ascii_alphanumeric()));
-    let mistake = match kind {
-        FeatureType::Bytes if json != "null" && !has_only_texts() => "has no bytes, and no text with their Base64",
-        FeatureType::Json if !json.starts_with('"') => return Ok(()),
-        FeatureType::Bytes | FeatureType::String => return Ok(()),
-        _ if has_bytes => "has bytes, which only fit Bytes and String",
-        _ => return Ok(()),
-    };
-    Err(Error::invalid(format!("the field {name:?} {mistake}")))
+/// The Base64 of Avro's bytes may look like a value of another type, such as 1234 or true.
+fn check_takes_bytes(name: &str, json: &str, kind: FeatureType) -> Result<(), Error> {
+    match kind {
+        FeatureType::Json if !json.starts_with('"') => Ok(()),
+        FeatureType::Bytes | FeatureType::String => Ok(()),
+        _ => Err(Error::invalid(format!("the field {name:?} has bytes, which only fit Bytes and String"))),
+    }
 }
 
 /// The JSON of a property of a message.

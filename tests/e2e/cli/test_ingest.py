@@ -71,6 +71,24 @@ def test_a_parquet_stream_is_ingested_and_wrong_rows_are_reported(server, name, 
     assert told == [(2, True), (4, True)]
 
 
+def test_a_number_of_json_is_no_base64(server, name, tmp_path):
+    def run(arguments, *lines):
+        (tmp_path / "rows.jsonl").write_text("\n".join(map(json.dumps, lines)))
+        command = [binary(), *arguments, tmp_path / "rows.jsonl", "--endpoint", server.endpoint]
+        return subprocess.run(command, capture_output=True, text=True, timeout=90)
+
+    server.granary("define", f'CREATE FEATURE GROUP "{name}" (id Integral KEY, raw Bytes, many List<Bytes>)')
+    commands = [(["ingest", "--group", name], dict), (["load", name], dict), (["load", name, "--select=id, raw AS raw, many"], dict),
+                (["ingest"], lambda record: {"feature_group": name, "record": record})]
+    good = {"id": 1, "raw": "1234", "many": ["true"]}
+    for arguments, line in commands:
+        for wrong in ({"raw": 1234}, {"raw": True}, {"many": ["AP8=", 1234]}):
+            done = run(arguments, line(good | {"id": 2} | wrong))
+            assert done.returncode == 2 and "takes Base64 in quotes" in done.stderr and "line 1" in done.stderr, done
+        assert run(arguments, line(good)).returncode == 0
+    assert rows(server, name) == [{"id": 1}] * len(commands)
+
+
 def test_an_ingest_that_was_killed_can_be_run_again(server, name, tmp_path):
     create(server, name, kinds={"at": "Fractional", "x": "Integral"})
     count, records = 4_000, 1_000

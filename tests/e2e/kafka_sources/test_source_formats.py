@@ -95,7 +95,7 @@ def test_the_base64_of_bytes_is_no_number(granary, broker, cluster):
     granary.define("CREATE FEATURE GROUP digits (id Integral KEY, n Integral, counts List<Integral>, raw Bytes)", source("digits", topic, "avro"))
     assert granary.numbers("digits") == [1234]
     assert [it["reason"].split(",")[0] for it in granary.rejected("digits")] == [
-        'the field "n" has bytes', 'the field "counts" has bytes', 'the field "raw" has no bytes']
+        'the field "n" has bytes', 'the field "counts" has bytes', 'feature "raw" takes Base64 in quotes']
 
 
 def test_debezium_keeps_a_group_equal_to_its_table(granary, broker, cluster):

@@ -12,8 +12,9 @@ use granary_client::{Ingest, Outcomes, Session};
 use granary_ingest::{BytesRead, Format, InputFile, find_files};
 use granary_proto::convert::{feature_group_from_wire, kind_code};
 use granary_proto::v1::DescribeFeatureGroupRequest;
-use granary_types::{Error, FeatureGroup};
+use granary_types::{Error, ErrorKind, FeatureGroup};
 use serde_json::{Value as Json, json};
+use tokio::runtime::Handle;
 
 use self::args::{FormatArg, IngestArgs};
 use self::reader::{FileReader, Position, Rows};
@@ -73,21 +74,22 @@ async fn rows_of(
         FormatArg::Csv => Format::Csv,
         FormatArg::Parquet => Format::Parquet,
     });
+    let client = Client::new(&global.endpoint, &global.client)?;
     let records = match &args.group {
         Some(name) => Some(RecordReader {
-            group: Arc::new(describe(name, global).await?),
+            group: Arc::new(describe(&client, name).await?),
             csv: args.read.csv(),
             zone: args.read.zone()?,
             warning: Arc::new(Once::new()),
         }),
         None => None,
     };
-    let all = Arc::clone(files);
+    let (all, describe) = (Arc::clone(files), describe_from_thread(client));
     let open = move |index: usize, bytes_read: &BytesRead| {
         let file = &all[index];
         let rows = file.open(format, bytes_read).and_then(|opened| match &records {
             Some(records) => records.rows(file, opened, index),
-            None => writes::rows(opened, index),
+            None => writes::rows(opened, index, Arc::clone(&describe)),
         });
         rows.map_err(|error| file.named(error))
     };
@@ -105,11 +107,18 @@ async fn rows_of(
     })))
 }
 
-async fn describe(name: &str, global: &Global) -> anyhow::Result<FeatureGroup> {
-    let client = Client::new(&global.endpoint, &global.client)?;
+fn describe_from_thread(client: Client) -> writes::Describe {
+    let runtime = Handle::current();
+    Arc::new(move |name| match runtime.block_on(describe(&client, name)) {
+        Err(error) if [ErrorKind::NotFound, ErrorKind::Invalid, ErrorKind::Forbidden].contains(&error.kind) => Ok(None),
+        described => described.map(Some),
+    })
+}
+
+async fn describe(client: &Client, name: &str) -> Result<FeatureGroup, Error> {
     let request = DescribeFeatureGroupRequest { name: name.to_owned() };
     let response = client.store.clone().describe_feature_group(request).await;
-    Ok(feature_group_from_wire(&response.map_err(|status| client.error(&status))?.into_inner())?)
+    feature_group_from_wire(&response.map_err(|status| client.error(&status))?.into_inner())
 }
 
 /// Counts the outcomes of the rows.

@@ -11,7 +11,8 @@ use granary_types::record::{RawValue, check_identifier_type};
 use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureType, Scalar};
 
 use super::from_arrow::put_columns;
-use crate::{LocalZone, parse_json_list};
+use crate::format::json::check_column_quoted;
+use crate::{LocalZone, check_quoted, is_unquoted, parse_json_list};
 
 /// The number of names in an error message.
 const NAMES_LISTED_MAX: usize = 10;
@@ -76,7 +77,7 @@ fn value_of(group: &FeatureGroup, feature: &Feature, text: String, zone: LocalZo
         "" if feature.kind == FeatureType::Bytes && feature.collection.is_none() => text.into(),
         "" | "NaN" | "nan" => return Ok(None),
         _ if feature.collection.is_some() => match parse_json_list(&text) {
-            Some(texts) => list_of(feature, texts, zone)?,
+            Some(texts) => check_quoted(feature, || is_unquoted(&text)).and_then(|()| list_of(feature, texts, zone))?,
             None => text.into(),
         },
         _ if is_event_time || feature.kind == FeatureType::Timestamp => time_of(feature, text, zone)?.into(),
@@ -137,13 +138,16 @@ pub type FeatureValues<'a> = (&'a Feature, Vec<Option<RawValue>>);
 /// Converts each column of a batch to the values of its feature. NaN is no value. Times without a zone are in `zone`.
 ///
 /// # Errors
-/// Those of [`put_columns`] and of [`LocalZone`].
+/// Those of [`put_columns`], of [`check_quoted`] and of [`LocalZone`].
 pub fn values_of<'a>(
     group: &'a FeatureGroup,
     batch: &RecordBatch,
     zone: LocalZone,
 ) -> Result<Vec<FeatureValues<'a>>, Error> {
     let feature_of = |name: &str| group.schema.by_name(name).ok_or_else(|| group.unknown_feature(name));
+    for column in batch.schema_ref().fields() {
+        check_column_quoted(feature_of(column.name())?, column)?;
+    }
     let convert = |PutColumn { feature, present, values }| {
         let feature = feature_of(&feature)?;
         let cells = Cells::new(values).expect("the lengths are those of the Arrow column");

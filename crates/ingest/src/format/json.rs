@@ -7,7 +7,7 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, ListBuilder, RecordBatch, RecordBatchOptions, StringArray, StringBuilder};
 use arrow::datatypes::{Field, Schema};
 use granary_types::record::RawValue;
-use granary_types::{Error, NumberText};
+use granary_types::{Error, Feature, FeatureType, NumberText};
 use serde::Deserializer;
 use serde::de::{MapAccess, Visitor};
 use serde_json::value::RawValue as Json;
@@ -19,8 +19,21 @@ const BATCH_VALUES: usize = 1 << 20;
 /// The most characters of a value in an error message.
 const SHOWN_LEN_MAX: usize = 100;
 
-/// The members of an object. A value is a text or a list of texts, or `None` for null.
-type Members = Vec<(String, Option<RawValue>)>;
+/// The key in a column's metadata for the first line in which the column has a number or a Boolean.
+const UNQUOTED_LINE: &str = "granary.unquoted_line";
+
+/// A member of a JSON object.
+#[derive(Debug)]
+pub struct JsonMember {
+    /// Without escapes.
+    pub name: String,
+    /// A text or a list of texts; `None` for null.
+    pub value: Option<RawValue>,
+    /// Whether a text is that of a number or of a Boolean.
+    pub is_unquoted: bool,
+}
+
+type Members = Vec<JsonMember>;
 
 /// The state between two batches of a file.
 #[derive(Debug, Default)]
@@ -40,6 +53,7 @@ struct Column {
     name: String,
     /// `None` while all values are null.
     is_list: Option<bool>,
+    unquoted_line: Option<u64>,
     /// Up to the last row that has the column.
     values: Vec<Option<RawValue>>,
 }
@@ -82,7 +96,7 @@ fn parse_line(line: &[u8]) -> Result<Members, Error> {
 
 impl Columns {
     fn has_room_for(&self, members: &Members) -> bool {
-        let fits = |(name, value): &(String, Option<RawValue>)| {
+        let fits = |JsonMember { name, value, .. }: &JsonMember| {
             let is_list = self.indexes.get(name).and_then(|index| self.columns[*index].is_list);
             is_list.zip(value.as_ref()).is_none_or(|(is_list, value)| is_list == matches!(value, RawValue::List(_)))
         };
@@ -91,13 +105,19 @@ impl Columns {
     }
 
     fn add(&mut self, line: u64, members: Members) {
-        for (name, value) in members {
+        for JsonMember { name, value, is_unquoted } in members {
             let index = *self.indexes.entry(name).or_insert_with_key(|name| {
-                self.columns.push(Column { name: name.clone(), is_list: None, values: Vec::new() });
+                self.columns.push(Column {
+                    name: name.clone(),
+                    is_list: None,
+                    unquoted_line: None,
+                    values: Vec::new(),
+                });
                 self.columns.len() - 1
             });
             let column = &mut self.columns[index];
             column.is_list = column.is_list.or(value.as_ref().map(|value| matches!(value, RawValue::List(_))));
+            column.unquoted_line = column.unquoted_line.or(is_unquoted.then_some(line));
             column.values.resize(self.lines.len(), None);
             column.values.push(value);
         }
@@ -106,7 +126,7 @@ impl Columns {
 
     fn finish(self) -> Rows {
         let (mut fields, mut arrays) = (Vec::new(), Vec::new());
-        for Column { name, is_list, mut values } in self.columns {
+        for Column { name, is_list, unquoted_line, mut values } in self.columns {
             values.resize(self.lines.len(), None);
             let array: ArrayRef = if is_list == Some(true) {
                 let mut lists = ListBuilder::new(StringBuilder::with_capacity(0, 0));
@@ -115,7 +135,8 @@ impl Columns {
             } else {
                 Arc::new(values.into_iter().map(|value| value?.into_texts().pop()).collect::<StringArray>())
             };
-            fields.push(Field::new(name, array.data_type().clone(), true));
+            let metadata = unquoted_line.map(|line| (UNQUOTED_LINE.to_owned(), line.to_string())).into_iter().collect();
+            fields.push(Field::new(name, array.data_type().clone(), true).with_metadata(metadata));
             arrays.push(array);
         }
         let options = RecordBatchOptions::new().with_row_count(Some(self.lines.len()));
@@ -124,12 +145,11 @@ impl Columns {
     }
 }
 
-/// Parses a JSON object as names with a text, a list of texts, or `None` for null. Objects, and lists of objects or lists,
-/// stay JSON text.
+/// Parses a JSON object. Objects, and lists of objects or lists, stay JSON text.
 ///
 /// # Errors
 /// `Invalid` for other JSON, for a name that occurs twice, and for other lists that have more than scalars.
-pub fn parse_json_record(json: &[u8]) -> Result<Vec<(String, Option<RawValue>)>, Error> {
+pub fn parse_json_record(json: &[u8]) -> Result<Vec<JsonMember>, Error> {
     let mut parser = serde_json::Deserializer::from_slice(json);
     let members = parser.deserialize_map(MemberVisitor).and_then(|members| parser.end().map(|()| members));
     let members = members.map_err(|error| {
@@ -142,7 +162,38 @@ pub fn parse_json_record(json: &[u8]) -> Result<Vec<(String, Option<RawValue>)>,
     if let Some((twice, _)) = members.iter().find(|(name, _)| !names.insert(name)) {
         return Err(Error::invalid(format!("{twice:?} occurs twice")));
     }
-    members.into_iter().map(|(name, json)| parse_json_value(&name, json.get()).map(|value| (name, value))).collect()
+    let convert = |(name, json): (String, &Json)| {
+        Ok(JsonMember { value: parse_json_value(&name, json.get())?, is_unquoted: is_unquoted(json.get()), name })
+    };
+    members.into_iter().map(convert).collect()
+}
+
+/// Whether valid JSON is a number or a Boolean, or a list with such an element.
+pub fn is_unquoted(json: &str) -> bool {
+    match json.trim_start().as_bytes().first() {
+        Some(b'[') => json.split('"').step_by(2).any(|it| it.contains(|it: char| it.is_ascii_alphanumeric())),
+        Some(b'"' | b'n' | b'{') | None => false,
+        Some(_) => true,
+    }
+}
+
+/// Refuses a number or a Boolean for Bytes, because `1234` and `true` would be read as Base64.
+///
+/// # Errors
+/// `Invalid`.
+pub fn check_quoted(feature: &Feature, is_unquoted: impl FnOnce() -> bool) -> Result<(), Error> {
+    match feature.kind == FeatureType::Bytes && is_unquoted() {
+        true => {
+            Err(Error::invalid(format!("feature {:?} takes Base64 in quotes, got a number or a Boolean", feature.name)))
+        }
+        false => Ok(()),
+    }
+}
+
+/// As [`check_quoted`], for all values of a column of JSON lines.
+pub(crate) fn check_column_quoted(feature: &Feature, column: &Field) -> Result<(), Error> {
+    let Some(line) = column.metadata().get(UNQUOTED_LINE) else { return Ok(()) };
+    check_quoted(feature, || true).map_err(|error| Error::invalid(format!("{} in line {line}", error.message)))
 }
 
 /// Converts the valid JSON of the member `name` as [`parse_json_record`] does.

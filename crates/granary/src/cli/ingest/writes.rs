@@ -1,10 +1,12 @@
 //! Parses JSON lines that name their feature group, each of which is a put or a delete.
 
+use std::collections::HashMap;
 use std::io::{BufRead, BufReader, Read};
+use std::sync::Arc;
 
 use granary_client::{Delete, Put, Write};
-use granary_ingest::{Format, OpenFile, RECORD_BYTES_MAX, parse_json_record};
-use granary_types::Error;
+use granary_ingest::{Format, JsonMember, OpenFile, RECORD_BYTES_MAX, check_quoted, parse_json_record};
+use granary_types::{Error, Feature, FeatureGroup, FeatureType};
 use serde::Deserialize;
 use serde_json::value::RawValue as Json;
 
@@ -13,18 +15,48 @@ use super::reader::{Position, Rows};
 /// The size of the read buffer.
 const BUFFER_BYTES: usize = 1 << 20;
 
+/// The most names of feature groups that a file's reader remembers.
+const GROUPS_MAX: usize = 10_000;
+
+/// Describes a feature group, and blocks. `None` if the group does not exist, or if the caller may not describe the group.
+pub(super) type Describe = Arc<dyn Fn(&str) -> Result<Option<FeatureGroup>, Error> + Send + Sync>;
+
+/// The Bytes features of the groups that the lines have named.
+struct BytesFeatures {
+    describe: Describe,
+    by_group: HashMap<String, Vec<Feature>>,
+}
+
+impl BytesFeatures {
+    /// The store gets texts, and so cannot tell a number from Base64.
+    fn check(&mut self, group: &str, members: &[JsonMember]) -> Result<(), Error> {
+        if !self.by_group.contains_key(group) {
+            if self.by_group.len() == GROUPS_MAX {
+                self.by_group.clear();
+            }
+            let described = (self.describe)(group)?;
+            let features = described.iter().flat_map(|it| it.schema.features());
+            self.by_group
+                .insert(group.to_owned(), features.filter(|it| it.kind == FeatureType::Bytes).cloned().collect());
+        }
+        let is_unquoted = |feature: &Feature| members.iter().any(|it| it.is_unquoted && it.name == feature.name);
+        self.by_group[group].iter().try_for_each(|feature| check_quoted(feature, || is_unquoted(feature)))
+    }
+}
+
 /// Returns a write for each line of the file with this index that is not empty.
 ///
 /// # Errors
 /// `Invalid` for another format.
-pub(super) fn rows(opened: OpenFile, file: usize) -> Result<Rows, Error> {
+pub(super) fn rows(opened: OpenFile, file: usize, describe: Describe) -> Result<Rows, Error> {
     if opened.format != Format::JsonLines {
         return Err(Error::invalid("the feature group is missing, name it by --group"));
     }
     let mut input = BufReader::with_capacity(BUFFER_BYTES, opened.content);
     let lines = (1..).map_while(move |number| Some((number, next_line(&mut input).transpose()?)));
     let lines = lines.filter(|(_, line)| !line.as_ref().is_ok_and(|line| line.trim_ascii().is_empty()));
-    Ok(Box::new(lines.map(move |(number, line)| match line.and_then(|line| parse(&line)) {
+    let mut groups = BytesFeatures { describe, by_group: HashMap::new() };
+    Ok(Box::new(lines.map(move |(number, line)| match line.and_then(|line| parse(&line, &mut groups)) {
         Ok(write) => Ok((Position { file, unit: "line", number }, write)),
         Err(reason) => Err(Error::invalid(format!("line {number}: {reason:#}"))),
     })))
@@ -50,7 +82,7 @@ struct Line {
     hard: bool,
 }
 
-fn parse(line: &[u8]) -> anyhow::Result<Write> {
+fn parse(line: &[u8], groups: &mut BytesFeatures) -> anyhow::Result<Write> {
     let line: Line =
         serde_json::from_slice(line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line)).map_err(|error| {
             let is_data = error.is_data();
@@ -59,8 +91,11 @@ fn parse(line: &[u8]) -> anyhow::Result<Write> {
         })?;
     match line {
         Line { feature_group, record: Some(record), delete: None, event_time: None, hard: false } => {
-            let values = parse_json_record(record.get().as_bytes())?.into_iter();
-            let values = values.filter_map(|(name, value)| Some((name, value?)));
+            let members = parse_json_record(record.get().as_bytes())?;
+            if members.iter().any(|member| member.is_unquoted) {
+                groups.check(&feature_group, &members)?;
+            }
+            let values = members.into_iter().filter_map(|member| Some((member.name, member.value?)));
             Ok(values.fold(Put::new(feature_group), |put, (name, value)| put.value(name, value)).into())
         }
         Line { feature_group, record: None, delete: Some(record), event_time: Some(event_time), hard } => {
@@ -90,6 +125,8 @@ mod tests {
 
     #[test]
     fn lines_are_parsed_as_puts_and_deletes() {
+        let parse =
+            |line| parse(line, &mut BytesFeatures { describe: Arc::new(|_| Ok(None)), by_group: HashMap::new() });
         let expected = Put::new("users").value("id", "7").value("tags", vec!["a".to_owned(), "1".to_owned()]);
         let expected: Write = expected.value("trips", "12.5").into();
         let whole =
