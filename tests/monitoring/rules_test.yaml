@@ -343,6 +343,17 @@ tests:
       - {expr: *SourceLagging, eval_time: 7m, exp_samples: [{value: 1}]}
       - {expr: *SourceLagging, eval_time: 11m, exp_samples: []}
 
+  - name: a source has no consumer at first
+    interval: 1m
+    input_series:
+      - series: granary_node_active_source{job="granary", source="payments_in"}
+        values: 1x12
+      - series: granary_source_state{job="granary", source="payments_in", state="running"}
+        values: _x8 1x4
+    promql_expr_test:
+      - {expr: *SourceLagging, eval_time: 7m, exp_samples: [{value: 1}]}
+      - {expr: *SourceLagging, eval_time: 10m, exp_samples: []}
+
   - name: a source waits for the brokers, and is then paused while its lag grows
     interval: 1m
     input_series:

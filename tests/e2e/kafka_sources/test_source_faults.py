@@ -87,8 +87,8 @@ def story(tmp_path_factory):
         story.site = sites("first", nodes=3, shards=12, settings=settings).start().connect()
         story.site.settings["kafka.query_service"] = story.site.query.address
         story.granary = Commands(story.site)
-        # A new cluster refuses sources until its version has risen.
-        story.site.call("Define", sql=f"{DEFINITIONS}; {source('payments', story.producer.topic)}")
+        story.granary.define(DEFINITIONS, source("payments", story.producer.topic))
+        wait_until(lambda: story.site.nodes[0].samples('granary_node_active_source{source="payments_in"'), PATIENCE, "the gauge")
         story.consumers = [story.site.add("consumer") for _ in range(2)]
         yield story
 

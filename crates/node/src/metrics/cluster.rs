@@ -1,7 +1,7 @@
 //! Metrics of the cluster as this node sees it: its nodes, its version, and moves of replicas.
 
 use granary_catalog::CatalogView;
-use prometheus::{IntCounterVec, IntGauge, Opts, Registry};
+use prometheus::{IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry};
 
 #[derive(Debug)]
 pub(crate) struct ClusterMetrics {
@@ -12,6 +12,7 @@ pub(crate) struct ClusterMetrics {
     paused: IntGauge,
     running_moves: IntGauge,
     started_moves: IntCounterVec,
+    active_sources: IntGaugeVec,
 }
 
 impl ClusterMetrics {
@@ -23,6 +24,9 @@ impl ClusterMetrics {
         let help = "Moves of replicas that this node started as the leader of the meta group";
         let started_moves = IntCounterVec::new(Opts::new("granary_node_started_moves_total", help), &["reason"])?;
         registry.register(Box::new(started_moves.clone()))?;
+        let help = "1 for each source that is neither paused nor stopped, and so needs a consumer";
+        let active_sources = IntGaugeVec::new(Opts::new("granary_node_active_source", help), &["source"])?;
+        registry.register(Box::new(active_sources.clone()))?;
         Ok(Self {
             known_nodes: gauge("granary_node_known_nodes", "Nodes in the catalog")?,
             draining_nodes: gauge("granary_node_draining_nodes", "Nodes that are draining or drained")?,
@@ -34,6 +38,7 @@ impl ClusterMetrics {
             paused: gauge("granary_node_moves_paused", "1 while automatic moves and repairs are paused")?,
             running_moves: gauge("granary_node_running_moves", "Moves of replicas in progress in the cluster")?,
             started_moves,
+            active_sources,
         })
     }
 
@@ -44,6 +49,10 @@ impl ClusterMetrics {
         set(&self.running_moves, membership.moves.len());
         self.version.set(membership.cluster_version.into());
         self.paused.set(membership.is_paused.into());
+        self.active_sources.reset();
+        view.sources()
+            .filter(|it| it.is_active())
+            .for_each(|it| self.active_sources.with_label_values(&[&it.name]).set(1));
     }
 
     pub(crate) fn set_unreachable_nodes(&self, count: usize) {

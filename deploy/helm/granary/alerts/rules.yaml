@@ -417,6 +417,8 @@ groups:
             or sum by (job, source) (granary_source_partitions{job="granary"}) == 0
           )
           and on (job, source) granary_source_state{job="granary", state=~"running|waiting"} == 1
+          or max by (job, source) (granary_node_active_source{job="granary"})
+          unless on (job, source) granary_source_state{job="granary"}
         for: 5m
         labels: {severity: warning}
         annotations:
