@@ -37,6 +37,8 @@ pub(crate) struct Piece {
     pub(crate) skipped: usize,
     /// What holds once the writes are taken, with the timestamp of the last message.
     pub(crate) progress: BTreeMap<u32, (PartitionProgress, Option<i64>)>,
+    /// The first message of each partition whose progress has no fingerprint yet.
+    pub(crate) first_messages: BTreeMap<u32, MessageFingerprint>,
     permits: Vec<OwnedSemaphorePermit>,
 }
 
@@ -46,6 +48,7 @@ impl Piece {
         self.messages.append(&mut later.messages);
         self.skipped += later.skipped;
         self.progress.append(&mut later.progress);
+        self.first_messages.append(&mut later.first_messages);
         self.permits.append(&mut later.permits);
     }
 
@@ -107,6 +110,9 @@ impl Reader {
         let mut piece = Piece { permits: Vec::from_iter(permit), ..Piece::default() };
         // A reader begins at the last message that was written, to see whether the topic still has this very message.
         messages.iter().try_for_each(|message| check_fingerprint(&self.progress[&message.partition], message))?;
+        for message in messages.iter().filter(|it| self.progress[&it.partition].last.is_none()) {
+            piece.first_messages.entry(message.partition).or_insert_with(|| fingerprint(message));
+        }
         piece.progress = self.progress_after(&messages, partitions.positions());
         messages.retain(|it| {
             it.offset >= self.progress[&it.partition].next_offset
@@ -126,7 +132,7 @@ impl Reader {
         let last_messages: BTreeMap<_, _> = messages.iter().map(|message| (message.partition, message)).collect();
         let moved = positions.into_iter().filter_map(|(partition, position)| {
             let (known, message) = (self.progress.get(&partition)?, last_messages.get(&partition));
-            let last = message.map(|it| MessageFingerprint { offset: it.offset, hash: it.hash() }).or(known.last);
+            let last = message.map(|it| fingerprint(it)).or(known.last);
             let progress = PartitionProgress { partition, next_offset: position, last };
             (position > known.next_offset).then(|| (partition, (progress, message.and_then(|it| it.timestamp_ms))))
         });
@@ -157,6 +163,10 @@ impl Reader {
         }
         Ok(())
     }
+}
+
+fn fingerprint(message: &Message) -> MessageFingerprint {
+    MessageFingerprint { offset: message.offset, hash: message.hash() }
 }
 
 fn check_fingerprint(progress: &PartitionProgress, message: &Message) -> Result<(), Halt> {

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use granary_catalog::SOURCE_PARTITIONS_MAX;
 use granary_proto::SourceStart;
-use granary_proto::internal::PartitionProgress;
 use granary_proto::internal::change_source::Change;
+use granary_proto::internal::{MessageFingerprint, PartitionProgress};
 use granary_proto::v1::{Source, SourceDefinition, SourceRun};
 use granary_router::SourceWrite;
 use granary_runtime::Backoff;
@@ -107,6 +107,7 @@ impl<'a> Session<'a> {
             return Err(Halt::Changed);
         }
         self.skip_purged(&mut piece).await?;
+        self.store_fingerprints(&piece).await?;
         self.write(&mut piece.writes).await?;
         let mut refused = Vec::new();
         for (write, message) in piece.writes.iter().zip(&mut piece.messages) {
@@ -126,8 +127,18 @@ impl<'a> Session<'a> {
         self.record(&piece)
     }
 
+    /// No offset of a partition is taken before the shards have a fingerprint. Without a fingerprint, the next session would skip
+    /// the taken offsets of a topic that was created again.
+    async fn store_fingerprints(&self, piece: &Piece) -> Result<(), Error> {
+        let with_fingerprint = |(partition, first): (&u32, &MessageFingerprint)| PartitionProgress {
+            last: Some(*first),
+            ..self.runner.status.lock().partitions[partition].progress
+        };
+        self.claim.advance(piece.first_messages.iter().map(with_fingerprint).collect()).await
+    }
+
     /// Leaves out the messages that are older than a purge of their records.
-    async fn skip_purged(&self, piece: &mut Piece) -> Result<(), Error> {
+    async fn skip_purged(&self, piece: &mut Piece) -> Result<(), Halt> {
         let mut is_kept = Vec::with_capacity(piece.writes.len());
         for (write, message) in piece.writes.iter().zip(&piece.messages) {
             let time_ms = message.as_ref().and_then(|it| it.timestamp_ms).unwrap_or(i64::MAX);
@@ -301,6 +312,9 @@ fn first_offset(
         begin if begin > next_offset => Err(Halt::Stop(format!(
             "Kafka has deleted messages before they were read: partition={partition} next_offset={next_offset} first_offset={begin}"
         ))),
-        begin => Ok((partition, last.map(|it| it.offset).filter(|offset| *offset >= begin).unwrap_or(next_offset))),
+        begin => Ok((
+            partition,
+            last.map(|it| it.offset).filter(|it| (begin..next_offset).contains(it)).unwrap_or(next_offset),
+        )),
     }
 }

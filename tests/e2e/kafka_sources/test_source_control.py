@@ -113,6 +113,18 @@ def test_a_topic_that_was_created_again_stops_the_source(granary, broker, name, 
     granary.wait_for(name, "stopped", "created again")
 
 
+def test_a_topic_that_was_created_again_during_the_first_writes_stops_the_source(granary, broker):
+    broker.send(topic := broker.create_topic(), events(range(500)))
+    granary.run("quota", "set", "--principal=source:early_in", "--writes-per-second=1")
+    granary.define(group("early"), source("early", topic))
+    wait_until(lambda: granary.run("scan", "early"), PATIENCE, "the first write")
+    granary.source("pause", "early")
+    broker.delete_topic(topic)
+    broker.send(broker.create_topic(name=topic), events(range(500, 1_000)))
+    granary.source("resume", "early")
+    granary.wait_for("early", "stopped", "created again")
+
+
 def test_rejected_messages_are_kept_and_replayed_once(granary, broker):
     topic, long = broker.create_topic(), {"id": 9, "at": TIME, "n": 9, "note": "x" * 300_000}
     bad = [b"{", b"\xff", None, {"id": 1, "n": 1}, *events([2], n="two"), *events([3, 4], note="new"), long]

@@ -120,7 +120,8 @@ fn empty(source: u32, partition: u32) -> PartitionState {
 }
 
 fn advance(state: &mut PartitionState, progress: PartitionProgress) {
-    if progress.next_offset <= state.next_offset() {
+    let rank = |it: PartitionProgress| (it.next_offset, it.last.is_some());
+    if Some(rank(progress)) <= state.progress.map(rank) {
         return;
     }
     state.progress = Some(progress);
