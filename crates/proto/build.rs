@@ -91,6 +91,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .btree_map(".granary.internal.v1.TrainingSample")
         .btree_map(".granary.internal.v1.Cut")
         .btree_map(".granary.internal.v1.PartitionState")
+        .btree_map(".granary.internal.v1.ReplayWatch")
         .btree_map(".granary.internal.v1.RepairProgress")
         .btree_map(".granary.internal.v1.ViewReply")
         .btree_map(".granary.internal.v1.ViewsState")

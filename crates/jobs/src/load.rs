@@ -207,9 +207,24 @@ impl Context {
             .into())
     }
 
+    /// Whether a source of the group is replaying its rejected messages.
+    async fn has_replay(&self, group: &FeatureGroup) -> Result<bool, Error> {
+        let sources = self.sources_of(group);
+        if sources.is_empty() {
+            return Ok(false);
+        }
+        let catalog = self.router.for_caller(Caller::trusted()).current_catalog().await?;
+        Ok(catalog.sources().any(|it| sources.contains(&it.id) && it.replay.is_some_and(|replay| !replay.is_done)))
+    }
+
     async fn load_offline(&self, job: &RunningJob, call: &mut Call, messages: Messages) -> Result<LoadResponse, Error> {
         let memory = self.reserve_for_load(job).await?;
-        let mut load = call.begin_load(job, &memory, WriteStamp::default()).await?;
+        let after = match self.has_replay(&call.checker.group).await? {
+            // The shards then refuse the writes that the replay has checked before this load.
+            true => *BulkWriter::new(self, job, &call.options).valid_stamps().await?.start(),
+            false => WriteStamp::default(),
+        };
+        let mut load = call.begin_load(job, &memory, after).await?;
         let received = async {
             let mut received = self.receive(job, call, messages, Destination::Files(&mut load)).await?;
             if received.response.invalid_rows == 0 {

@@ -8,6 +8,7 @@ pub(crate) mod deleted_groups;
 pub(crate) mod group_cells;
 pub(crate) mod load;
 pub(crate) mod outbox;
+mod replay_watches;
 pub(crate) mod restore;
 pub(crate) mod slots;
 pub(crate) mod sources;

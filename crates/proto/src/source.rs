@@ -1,8 +1,9 @@
 //! Accessors for the messages about sources.
 
-use granary_types::{Error, EventTime};
+use granary_types::{Error, EventTime, FeatureGroup, Write};
+use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::internal::PartitionState;
+use crate::internal::{PartitionState, ReplayWatch};
 use crate::v1::{Source, SourceDefinition, SourceRun, SourceStatus};
 
 /// Where a source begins to read.
@@ -89,6 +90,20 @@ impl SourceStatus {
             () if has_problem => Self::WAITING,
             () => Self::RUNNING,
         }
+    }
+}
+
+impl ReplayWatch {
+    /// A watch of the versions that some writes to a group would have.
+    pub fn of<'a>(group: &FeatureGroup, writes: impl Iterator<Item = &'a Write>) -> Self {
+        let is_written = writes.flat_map(Self::keys_of).map(|key| (key, false)).collect();
+        Self { feature_group: group.id.0, uses_write_time: group.uses_write_time, is_written, ..Self::default() }
+    }
+
+    /// The key of a write's record, and the key of that record with the write's event time. Shards store these keys.
+    pub fn keys_of(write: &Write) -> [u64; 2] {
+        let of_record = xxh3_64(write.record.as_bytes());
+        [of_record, xxh3_64_with_seed(&write.event_time.nanos().to_le_bytes(), of_record)]
     }
 }
 

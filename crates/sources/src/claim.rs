@@ -5,7 +5,9 @@ use std::collections::BTreeMap;
 use futures::future::try_join_all;
 use granary_proto::internal::source_command::Kind;
 use granary_proto::internal::source_reply::Status;
-use granary_proto::internal::{PartitionProgress, PartitionState, SourceCommand, SourceOffset, SourceReply};
+use granary_proto::internal::{
+    PartitionProgress, PartitionState, ReplayWatch, SourceCommand, SourceOffset, SourceReply,
+};
 use granary_router::{Router, read_only_error};
 use granary_types::{Error, ErrorKind, ShardId};
 
@@ -37,8 +39,8 @@ impl Claim {
         let mut counter = router.runtime().now_millis() / 1_000;
         for _ in 0..ATTEMPTS {
             claim.command.owner = counter << 32 | u64::from(router.runtime().random_id() as u32 & !1);
-            let replies = claim.send(Kind::Claim, progress.clone()).await?;
-            if replies.iter().all(|reply| reply.status() == Status::Applied) {
+            let replies = claim.send(claim.command(Kind::Claim, progress.clone())).await?;
+            if check_applied(&replies).is_ok() {
                 replies.into_iter().flat_map(|reply| reply.partitions).for_each(|state| claim.add(state));
                 return Ok(claim);
             }
@@ -62,20 +64,32 @@ impl Claim {
 
     /// Tells all shards how far partitions are written.
     pub(crate) async fn advance(&self, progress: Vec<PartitionProgress>) -> Result<(), Error> {
-        let replies = self.send(Kind::Advance, progress).await?;
-        if replies.iter().all(|reply| reply.status() == Status::Applied) { Ok(()) } else { Err(fenced()) }
+        check_applied(&self.send(self.command(Kind::Advance, progress)).await?)
+    }
+
+    /// Makes all shards note the writes that compete with the writes of a replay, until the claim ends.
+    pub(crate) async fn watch(&self, watch: ReplayWatch) -> Result<(), Error> {
+        let command = SourceCommand { watch: Some(watch), ..self.command(Kind::Watch, self.progress()) };
+        check_applied(&self.send(command).await?)
     }
 
     /// Makes the shards forget the taken offsets, unless another consumer has claimed the partitions.
     pub(crate) async fn release(self) -> Result<(), Error> {
-        self.send(Kind::Release, self.partitions.values().filter_map(|state| state.progress).collect()).await.map(drop)
+        self.send(self.command(Kind::Release, self.progress())).await.map(drop)
     }
 
-    async fn send(&self, kind: Kind, partitions: Vec<PartitionProgress>) -> Result<Vec<SourceReply>, Error> {
-        if partitions.is_empty() {
+    fn progress(&self) -> Vec<PartitionProgress> {
+        self.partitions.values().filter_map(|state| state.progress).collect()
+    }
+
+    fn command(&self, kind: Kind, partitions: Vec<PartitionProgress>) -> SourceCommand {
+        SourceCommand { kind: kind.into(), partitions, watch: None, ..self.command }
+    }
+
+    async fn send(&self, command: SourceCommand) -> Result<Vec<SourceReply>, Error> {
+        if command.partitions.is_empty() {
             return Ok(Vec::new());
         }
-        let command = SourceCommand { kind: kind.into(), partitions, ..self.command };
         let calls: Vec<_> = self.shards.iter().map(|shard| self.router.command_for_source(*shard, &command)).collect();
         let replies = try_join_all(calls).await?;
         if replies.iter().any(|reply| reply.status() == Status::ReadOnly) {
@@ -84,6 +98,10 @@ impl Claim {
             Ok(replies)
         }
     }
+}
+
+fn check_applied(replies: &[SourceReply]) -> Result<(), Error> {
+    if replies.iter().all(|reply| reply.status() == Status::Applied) { Ok(()) } else { Err(fenced()) }
 }
 
 fn fenced() -> Error {

@@ -6,8 +6,9 @@
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::Int64Type;
 use arrow::ipc::reader::StreamReader;
+use granary_proto::v1::jobs_client::JobsClient;
 use granary_proto::v1::query_client::QueryClient;
-use granary_proto::v1::{SqlRequest, WaitForOfflineRequest};
+use granary_proto::v1::{Job, JobKind, ListJobsRequest, SqlRequest, WaitForOfflineRequest};
 use granary_transport::Channel;
 use granary_types::{Error, ErrorKind, FeatureGroup, FeatureType, Write};
 
@@ -20,6 +21,19 @@ pub(crate) struct Rivals {
     pub(crate) last_stamp_us: i64,
     /// Whether a rival came after the message: by its offset if it is from the same partition, and otherwise by its stamp.
     pub(crate) is_any_later: bool,
+}
+
+/// A load has the write stamps of its beginning, and the table has its rows only at its end.
+pub(crate) async fn check_no_load(service: &Channel, group: &FeatureGroup) -> Result<(), Error> {
+    let request = ListJobsRequest { feature_group: group.name.clone(), only_running: true, limit: u32::MAX };
+    let response = JobsClient::new(service.clone()).list_jobs(request).await;
+    let jobs = response.map_err(|status| failure(status.message()))?.into_inner().jobs;
+    match jobs.iter().find(|job| job.kind() == JobKind::Load) {
+        Some(Job { id, .. }) => Err(Error::invalid(format!(
+            "the message might replace a row of the load {id}, which was running: replay again when that job has ended"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Waits until the table has all acknowledged writes.

@@ -93,6 +93,11 @@ impl Rejected {
         Self { reason: reason.message, ..self }
     }
 
+    /// The length of the key and of the whole value.
+    pub(crate) fn bytes(&self) -> usize {
+        self.message.key.as_ref().map_or(0, Vec::len) + self.value_bytes.unwrap_or(0)
+    }
+
     /// Whether the record has the whole message.
     pub(crate) fn is_whole(&self) -> bool {
         self.message.key.as_ref().is_none_or(|key| key.len() < KEY_BYTES_MAX)

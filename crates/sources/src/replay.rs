@@ -10,15 +10,15 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
-use granary_proto::internal::SourceOffset;
 use granary_proto::internal::change_source::Change;
+use granary_proto::internal::{ReplayWatch, SourceOffset};
 use granary_proto::v1::SourceReplay;
 use granary_router::{Consistency, GetCommand, ListCommand, OnlineState, SourceWrite};
 use granary_types::{Error, ErrorKind, FeatureGroup, Write, WriteKind, WriteStamp};
-use tokio::time::Instant;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::claim::Claim;
+use crate::halt::Halt;
 use crate::history::{self, Rivals};
 use crate::kafka::Message;
 use crate::kafka::partitions::Partitions;
@@ -27,15 +27,15 @@ use crate::rejected::{MessageId, Rejected};
 use crate::session::Session;
 
 const PARTITION: u32 = u32::MAX;
-const MESSAGES_PER_ROUND: usize = 128;
+/// Each round makes the compactor commit to the table, so rounds are large.
+const ROUND_MESSAGES: usize = 4_096;
+const ROUND_BYTES: usize = 8 << 20;
+const RECORDS_PER_READ: usize = 128;
 /// One replay takes at most so many messages.
 const MESSAGES_MAX: usize = 1_000_000;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
-/// Each wait makes the compactor commit to the table.
-const TABLE_WAIT_INTERVAL: Duration = Duration::from_secs(3);
-const FRUITLESS_ATTEMPTS_MAX: usize = 5;
-const KEEPS_CHANGING: &str = "other writes kept changing the record during the replay: replay again";
+const OVERTAKEN: &str = "the message might replace a write or a load that came during the replay: replay again";
 const WOULD_REPLACE: &str = "the message would replace a later write of its record: replay with --overwrite";
 
 /// The writes that a replay makes for a message.
@@ -50,21 +50,12 @@ struct Replay<'a> {
     result: SourceReplay,
     /// The stamp of the last online version that this replay has written, by the hash of its record.
     own_stamps: HashMap<u64, WriteStamp>,
-    /// When the replay waits again until the table has all writes; or why the last wait has failed.
-    next_table_wait: Result<Instant, Error>,
-}
-
-/// The write of a message that replaces no later write in the table.
-struct Candidate {
-    /// The index of the message in its round.
-    index: usize,
-    write: SourceWrite,
-    /// Writes up to this time, in microseconds since the Unix epoch, are known to be earlier than the message.
-    known_until_us: i64,
+    /// Why the table cannot be checked. Later rounds do not wait for the table again.
+    table_error: Option<Error>,
 }
 
 impl Session<'_> {
-    pub(crate) async fn serve_replays(&self) -> Infallible {
+    pub(crate) async fn serve_replays(&self) -> Result<Infallible, Halt> {
         let (context, source) = (&self.runner.context, &self.encoder.definitions.source);
         let mut catalog = context.catalog.clone();
         loop {
@@ -76,9 +67,9 @@ impl Session<'_> {
                 }
                 continue;
             };
-            let next_table_wait = Ok(context.runtime.instant());
-            let mut replay = Replay { session: self, result, own_stamps: HashMap::new(), next_table_wait };
-            while let Err(error) = replay.run().await {
+            let mut replay = Replay { session: self, result, own_stamps: HashMap::new(), table_error: None };
+            while let Err(halt) = replay.run().await {
+                let Halt::Failed(error) = halt else { return Err(halt) };
                 tracing::warn!(source = source.name, %error, "the replay fails, and is tried again");
                 context.runtime.sleep(RETRY_PAUSE).await;
             }
@@ -96,22 +87,32 @@ impl Session<'_> {
 }
 
 impl Replay<'_> {
-    async fn run(&mut self) -> Result<(), Error> {
+    async fn run(&mut self) -> Result<(), Halt> {
         self.result.still_rejected = 0;
         let all = self.list().await?;
-        let mut rest = &all[..];
-        while !rest.is_empty() {
-            // A round that waited for its quota would rely on an old check.
-            let most = self.session.runner.writer.wait_for_write_quota(self.group().id).await;
-            let ids = rest.split_off(..most.min(MESSAGES_PER_ROUND).min(rest.len())).expect("so many ids are left");
+        let mut rest = all.chunks(RECORDS_PER_READ).peekable();
+        while rest.peek().is_some() {
             let claim = self.claim().await?;
-            let (repeated, rejected) = self.find_repeated(self.get(ids).await?, &all).await?;
+            let (repeated, rejected) = self.find_repeated(self.read_round(&mut rest).await?, &all).await?;
             self.settle(&claim, repeated.into_iter().map(|it| (it, Ok(())))).await?;
             let outcomes = self.write_to_group(&claim, &rejected).await?;
             self.settle(&claim, rejected.into_iter().zip(outcomes)).await?;
             claim.release().await?;
         }
         Ok(())
+    }
+
+    async fn read_round(&self, rest: &mut impl Iterator<Item = &[MessageId]>) -> Result<Vec<Rejected>, Error> {
+        let (mut round, mut bytes) = (Vec::new(), 0);
+        while round.len() < ROUND_MESSAGES
+            && bytes < ROUND_BYTES
+            && let Some(ids) = rest.next()
+        {
+            let read = self.get(ids).await?;
+            bytes += read.iter().map(Rejected::bytes).sum::<usize>();
+            round.extend(read);
+        }
+        Ok(round)
     }
 
     /// Separates the messages that a later run has rejected again, and that must therefore not be written for their own run.
@@ -185,12 +186,15 @@ impl Replay<'_> {
                 timeout: None,
             })
         };
-        let records = try_join_all(ids.iter().map(get).collect::<Vec<_>>()).await?;
+        let mut records = Vec::with_capacity(ids.len());
+        for ids in ids.chunks(RECORDS_PER_READ) {
+            records.extend(try_join_all(ids.iter().map(get).collect::<Vec<_>>()).await?);
+        }
         ids.iter().zip(records).filter_map(|(id, record)| Some(Rejected::of_record(*id, &record?))).collect()
     }
 
     /// Returns for each message why it stays rejected.
-    async fn write_to_group(&mut self, claim: &Claim, rejected: &[Rejected]) -> Result<Vec<Result<(), Error>>, Error> {
+    async fn write_to_group(&mut self, claim: &Claim, rejected: &[Rejected]) -> Result<Vec<Result<(), Error>>, Halt> {
         let (mut encoded, mut results) = (Vec::new(), vec![Ok(()); rejected.len()]);
         for (index, outcome) in self.encode(claim, rejected).await?.into_iter().enumerate() {
             match outcome {
@@ -199,78 +203,63 @@ impl Replay<'_> {
             }
         }
         match self.find_purged(&encoded, rejected).await {
-            Ok(purged) => encoded.retain(|(index, _)| !purged.contains(index)),
-            Err(error) => encoded.drain(..).for_each(|(index, _)| results[index] = Err(error.clone())),
+            Ok(purged) => encoded.retain(|(index, _)| purged.binary_search(index).is_err()),
+            Err(Halt::Failed(error)) => encoded.drain(..).for_each(|(index, _)| results[index] = Err(error.clone())),
+            Err(halt) => return Err(halt),
         }
-        for (index, result) in self.write_unless_later(encoded, rejected).await? {
-            results[index] = result;
-        }
-        Ok(results)
-    }
-
-    /// Writes each message that replaces no later write. Returns the index and the result of each message.
-    async fn write_unless_later(
-        &mut self,
-        encoded: Vec<(usize, SourceWrite)>,
-        rejected: &[Rejected],
-    ) -> Result<Vec<(usize, Result<(), Error>)>, Error> {
-        let writes: Vec<_> = encoded.iter().map(|(index, it)| (it.write(), rejected[*index].rejected_at_us)).collect();
-        let rivals = match self.rivals(&writes).await {
-            Ok(rivals) => rivals,
-            Err(error) => return Ok(encoded.iter().map(|(index, _)| (*index, Err(error.clone()))).collect()),
-        };
-        let (mut open, mut results, mut fruitless) = (Vec::new(), Vec::new(), 0);
-        for ((index, write), rivals) in encoded.into_iter().zip(rivals) {
-            let known_until_us = rivals.last_stamp_us.max(rejected[index].rejected_at_us);
-            match rivals.is_any_later {
-                true => results.push((index, Err(Error::invalid(WOULD_REPLACE)))),
-                false => open.push(Candidate { index, write, known_until_us }),
+        if !self.result.overwrites && !encoded.is_empty() {
+            let writes: Vec<_> =
+                encoded.iter().map(|(index, it)| (it.write(), rejected[*index].rejected_at_us)).collect();
+            for ((index, _), result) in encoded.iter().zip(self.check_later_writes(claim, &writes).await?) {
+                results[*index] = result;
             }
+            encoded.retain(|(index, _)| results[*index].is_ok());
         }
-        while !open.is_empty() && fruitless < FRUITLESS_ATTEMPTS_MAX {
-            let count = open.len();
-            open = self.attempt(open, &mut results).await?;
-            fruitless += usize::from(open.len() == count);
-        }
-        results.extend(open.iter().map(|it| (it.index, Err(Error::invalid(KEEPS_CHANGING)))));
-        Ok(results)
-    }
-
-    /// Checks the online records, and writes on condition that they have not changed since. Returns the candidates whose records have.
-    async fn attempt(
-        &mut self,
-        mut candidates: Vec<Candidate>,
-        results: &mut Vec<(usize, Result<(), Error>)>,
-    ) -> Result<Vec<Candidate>, Error> {
-        let (context, group) = (&self.session.runner.context, self.group());
-        if !self.result.overwrites && group.online.is_some() {
-            let records: Vec<_> = candidates.iter().map(|it| it.write.write().record.text()).collect();
-            let now = WriteStamp(context.runtime.now_nanos());
-            let mut states = context.router.online_states(group, &records).await?.into_iter();
-            candidates.retain_mut(|candidate| {
-                let state = states.next().expect("each record has a state");
-                let is_replacing = self.replaces(candidate, &state);
-                results.extend(is_replacing.then(|| (candidate.index, Err(Error::invalid(WOULD_REPLACE)))));
-                candidate.write.based_on = self.condition(candidate.write.write(), &state, now);
-                !is_replacing
-            });
-        }
-        let (others, mut writes): (Vec<_>, Vec<_>) =
-            candidates.into_iter().map(|it| ((it.index, it.known_until_us), it.write)).unzip();
+        let (indexes, mut writes): (Vec<_>, Vec<_>) = encoded.into_iter().unzip();
         self.session.write(&mut writes).await?;
-        let mut changed = Vec::new();
-        for ((index, known_until_us), mut write) in others.into_iter().zip(writes) {
-            match write.outcome.take().expect("the write was sent") {
-                Err(error) if error.kind.is_temporary() => changed.push(Candidate { index, write, known_until_us }),
-                Err(reason) => results.push((index, Err(reason))),
-                Ok(ack) => {
-                    self.own_stamps
-                        .extend(ack.became_online.then(|| (xxh3_64(write.write().record.as_bytes()), ack.stamp)));
-                    results.push((index, Ok(())));
-                }
-            }
+        for (index, write) in indexes.into_iter().zip(writes) {
+            results[index] = self.result_of(write);
         }
-        Ok(changed)
+        Ok(results)
+    }
+
+    fn result_of(&mut self, mut write: SourceWrite) -> Result<(), Error> {
+        let outcome = write.outcome.take().expect("the write was sent");
+        let ack = outcome.map_err(|error| if error.kind.is_temporary() { Error::invalid(OVERTAKEN) } else { error })?;
+        self.own_stamps.extend(ack.became_online.then(|| (xxh3_64(write.write().record.as_bytes()), ack.stamp)));
+        Ok(())
+    }
+
+    /// Returns for each write whether it may be sent. A write comes with the time of its rejection. The stores have the writes
+    /// from before the watch, and the shards refuse to replace the writes after that.
+    async fn check_later_writes(
+        &mut self,
+        claim: &Claim,
+        writes: &[(&Write, i64)],
+    ) -> Result<Vec<Result<(), Error>>, Error> {
+        claim.watch(ReplayWatch::of(self.group(), writes.iter().map(|(write, _)| *write))).await?;
+        let rivals = match self.rivals(writes).await {
+            Ok(rivals) => rivals,
+            Err(error) => return Ok(vec![Err(error); writes.len()]),
+        };
+        let check = |((&(write, rejected_at_us), rivals), state): ((&(&Write, i64), Rivals), OnlineState)| {
+            let is_replacing =
+                rivals.is_any_later || self.replaces(write, &state, rivals.last_stamp_us.max(rejected_at_us));
+            if is_replacing { Err(Error::invalid(WOULD_REPLACE)) } else { Ok(()) }
+        };
+        Ok(writes.iter().zip(rivals).zip(self.online_states(writes).await?).map(check).collect())
+    }
+
+    async fn online_states(&self, writes: &[(&Write, i64)]) -> Result<Vec<OnlineState>, Error> {
+        if self.group().online.is_none() {
+            return Ok(vec![OnlineState::default(); writes.len()]);
+        }
+        let mut states = Vec::with_capacity(writes.len());
+        for writes in writes.chunks(RECORDS_PER_READ) {
+            let records: Vec<_> = writes.iter().map(|(write, _)| write.record.text()).collect();
+            states.extend(self.session.runner.context.router.online_states(self.group(), &records).await?);
+        }
+        Ok(states)
     }
 
     async fn encode(&self, claim: &Claim, rejected: &[Rejected]) -> Result<Vec<Outcome<SourceWrite>>, Error> {
@@ -295,7 +284,7 @@ impl Replay<'_> {
     }
 
     /// The indexes of the messages that are older than a purge of their records.
-    async fn find_purged(&self, encoded: &[(usize, SourceWrite)], rejected: &[Rejected]) -> Result<Vec<usize>, Error> {
+    async fn find_purged(&self, encoded: &[(usize, SourceWrite)], rejected: &[Rejected]) -> Result<Vec<usize>, Halt> {
         let mut purged = Vec::new();
         for (index, write) in encoded {
             let Rejected { rejected_at_us, message, .. } = &rejected[*index];
@@ -305,35 +294,32 @@ impl Replay<'_> {
         Ok(purged)
     }
 
-    /// What the table has of the writes that compete with these writes. A write comes with the time of its rejection.
+    /// What the table has of the writes that compete with these writes.
     async fn rivals(&mut self, writes: &[(&Write, i64)]) -> Result<Vec<Rivals>, Error> {
-        let (context, group) = (&self.session.runner.context, &self.session.encoder.definitions.group);
-        if self.result.overwrites || group.offline.is_none() || writes.is_empty() {
+        let (service, group) = (&self.session.runner.context.query_service, &self.session.encoder.definitions.group);
+        if group.offline.is_none() {
             return Ok(vec![Rivals::default(); writes.len()]);
         }
-        if self.next_table_wait.clone()? <= context.runtime.instant() {
-            let waited = history::wait_for_table(&context.query_service, group).await;
-            self.next_table_wait = waited.clone().map(|()| context.runtime.instant() + TABLE_WAIT_INTERVAL);
-            waited?;
+        history::check_no_load(service, group).await?;
+        if self.table_error.is_none() {
+            self.table_error = history::wait_for_table(service, group).await.err();
         }
-        history::rivals(&context.query_service, group, writes).await
+        self.table_error.clone().map_or(Ok(()), Err)?;
+        let mut rivals = Vec::with_capacity(writes.len());
+        for writes in writes.chunks(RECORDS_PER_READ) {
+            rivals.extend(history::rivals(service, group, writes).await?);
+        }
+        Ok(rivals)
     }
 
-    /// Whether a write replaces an online version that the table does not have yet, and that this replay has not written itself.
-    fn replaces(&self, candidate: &Candidate, state: &OnlineState) -> bool {
-        let (write, uses_write_time) = (candidate.write.write(), self.group().uses_write_time);
+    /// Whether a write replaces an online version that the table does not have, and that this replay has not written itself.
+    /// Versions up to `known_until_us` are known to be earlier than the message.
+    fn replaces(&self, write: &Write, state: &OnlineState, known_until_us: i64) -> bool {
+        let uses_write_time = self.group().uses_write_time;
         let replaced = state.version.filter(|it| uses_write_time || it.event_time == write.event_time);
         let undone = state.hard_delete.filter(|it| uses_write_time || it.event_time >= write.event_time);
         let own = self.own_stamps.get(&xxh3_64(write.record.as_bytes()));
-        replaced.iter().chain(&undone).any(|it| it.stamp.micros() > candidate.known_until_us && Some(&it.stamp) != own)
-    }
-
-    /// The stamp after which the online record must not have changed. A write behind a newer event needs no such condition, which
-    /// a busy record would never meet.
-    fn condition(&self, write: &Write, state: &OnlineState, read_at: WriteStamp) -> Option<WriteStamp> {
-        let is_behind =
-            !self.group().uses_write_time && state.version.is_some_and(|it| it.event_time > write.event_time);
-        (!is_behind).then_some(if state.changed_at.0 > 0 { state.changed_at } else { read_at })
+        replaced.iter().chain(&undone).any(|it| it.stamp.micros() > known_until_us && Some(&it.stamp) != own)
     }
 
     /// Deletes the messages that are done from the rejected messages, and gives the others their present reasons.

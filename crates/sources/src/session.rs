@@ -60,7 +60,7 @@ impl<'a> Session<'a> {
             halt = session.watch_topic() => halt,
             halt = session.watch_messages(), if source.is_active() && source.run().topic_id.is_empty() => halt,
             halt = session.advance() => halt,
-            never = session.serve_replays(), if partitions.contains(&0) => match never {},
+            halt = session.serve_replays(), if partitions.contains(&0) => halt,
         }
     }
 

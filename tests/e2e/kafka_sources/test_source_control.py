@@ -1,6 +1,7 @@
 """Where a source starts, when it stops, its rejected messages, its definition in files, and its permissions."""
 
 import base64
+import concurrent.futures
 import json
 import time
 
@@ -163,20 +164,51 @@ def test_a_replay_replaces_earlier_writes_and_no_later_ones(granary, broker):
     assert [it["n"] for it in granary.sql("SELECT n FROM events(fixed) WHERE id <> 'd' ORDER BY n")] == [2, 4, 5, 6, 7]
 
 
-def test_a_replay_keeps_the_corrections_that_are_written_meanwhile(granary, broker, cluster):
-    """Whichever of the two writes of a record comes first, the correction must stay."""
-    records, client = range(100), cluster.router.client(cluster.admin)
-    broker.send(topic := broker.create_topic(), [{"id": key, "at": TIME, "n": 0, "note": "new"} for key in records])
-    granary.define(group("raced"), source("raced", topic))
-    granary.wait("raced")
-    granary.define(source("raced", topic, rest="AS SELECT *"))
-    granary.run("quota", "set", "--principal=source:raced_in", "--writes-per-second=40")
-    client.call("ReplaySource", name="raced_in")
-    wait_until(lambda: granary.run("scan", "raced"), PATIENCE, "the first write of the replay")
-    (file := cluster.directory / "corrections.jsonl").write_text("\n".join(json.dumps({"id": key, "at": TIME, "n": 1}) for key in records))
-    granary.run("ingest", file, "--group=raced")
-    wait_until(lambda: granary.source("describe", "raced")["replay"]["is_done"], PATIENCE, "the end of the replay", pause=0.2)
-    assert [it["record"]["n"] for it in granary.run("scan", "raced")] == ["1"] * len(records)
+def reject_for_replay(granary, broker, name, count):
+    """The source has rejected a message for each of so many records, and would now accept these messages."""
+    broker.send(topic := broker.create_topic(), [{"id": key, "at": TIME, "n": 0, "note": "new"} for key in range(count)])
+    granary.define(group(name), source(name, topic))
+    granary.wait(name)
+    granary.define(source(name, topic, rest="AS SELECT *"))
+
+
+def lines(file, records):
+    file.write_text("\n".join(map(json.dumps, records)))
+    return file
+
+
+@pytest.mark.parametrize("command", ["ingest", "load"])
+def test_a_replay_keeps_the_corrections_that_are_written_meanwhile(granary, broker, cluster, tmp_path, command):
+    """Whichever of the two writes of a record comes first, the correction must stay. Even records have a newer event."""
+    name, records, client = f"raced_{command}", range(100), cluster.router.client(cluster.admin)
+    write = lambda rows: granary.run(command, *([name] if command == "load" else [f"--group={name}"]), lines(tmp_path / "rows.jsonl", rows))
+    reject_for_replay(granary, broker, name, len(records))
+    write({"id": key, "at": "2030-01-01T00:00:00Z", "n": 2} for key in records[::2])
+    granary.run("quota", "set", f"--principal=source:{name}_in", "--writes-per-second=10")
+    client.call("ReplaySource", name=f"{name}_in")
+    wait_until(lambda: any(it["record"]["n"] == "0" for it in granary.run("scan", name)), PATIENCE, "the first write of the replay")
+    write({"id": key, "at": TIME, "n": 1} for key in records)
+    granary.run("quota", "delete", f"--principal=source:{name}_in")
+    wait_until(lambda: granary.source("describe", name)["replay"]["is_done"], PATIENCE, "the end of the replay", pause=0.2)
+    last = granary.sql(f"SELECT last_value(n ORDER BY granary_write_stamp) AS n FROM {name} WHERE n < 2 GROUP BY id")
+    assert [it["n"] for it in last] == [1] * len(records)
+    assert {it["reason"].split(":")[0] for it in granary.rejected(name)} == {
+        "the message might replace a write or a load that came during the replay"}
+
+
+def test_a_replay_writes_nothing_while_a_load_runs(granary, broker, cluster, tmp_path):
+    reject_for_replay(granary, broker, "loading", 1)
+    file, client = lines(tmp_path / "rows.jsonl", [{"id": key, "at": TIME} for key in range(1, 900)]), cluster.query.client(cluster.admin)
+    with concurrent.futures.ThreadPoolExecutor(1) as pool:
+        load = pool.submit(granary.run, "load", "loading", file, "--online", "--records-per-second=1", code=CONFLICT)
+        (job,) = wait_until(lambda: client.call("ListJobs", feature_group="loading", only_running=True).get("jobs"), PATIENCE, "the load")
+        try:
+            granary.source("replay", "loading")
+        finally:
+            client.call("CancelJob", id=job["id"])
+        load.result()
+    assert job["id"] in granary.rejected("loading")[0]["reason"]
+    assert granary.source("replay", "loading")["replayed"] == 1
 
 
 def test_a_message_that_two_runs_have_rejected_is_replayed_once(granary, broker):

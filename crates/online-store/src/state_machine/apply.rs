@@ -138,6 +138,9 @@ impl Apply<'_> {
         if write.targets.offline && self.control.change_log.is_full(budget) {
             return Ok(outcome(Status::ChangeLogFull, 0, 0));
         }
+        if self.control.sources.watches.is_overtaken(&write, message.source.as_ref()) {
+            return Ok(outcome(Status::Raced, 0, 0));
+        }
         let key = write.targets.online.then_some(key);
         let stored = key.as_ref().map(|key| self.rows.get(key)).transpose()?.flatten();
         if let Some(key) = &key
@@ -162,6 +165,8 @@ impl Apply<'_> {
             return Ok(outcome(status, 0, 0).with_newer(newer));
         }
         self.remember(&write, message.source, stamp);
+        let is_revert = message.revert.is_some() || message.reverted_stamp.is_some();
+        self.control.sources.watches.note_write(&write, message.source.as_ref(), is_revert);
         // The marker of a revert adds no value to the history.
         if !write.targets.online && message.reverted_stamp.is_none() {
             self.control.groups.add_one_store_write(write.group, Version { event_time: write.event_time, stamp });

@@ -108,7 +108,7 @@ impl Control {
             is_read_only: state.is_read_only,
             deleted_groups: DeletedGroups::from_wire(state.deleted_groups.unwrap_or_default()),
             views: Views::from_wire(state.views.unwrap_or_default(), state.outbox).ok_or_else(|| wrong("views"))?,
-            sources: Sources::from_wire(state.partitions),
+            sources: Sources::from_wire(state.partitions, state.replay_watches),
             groups: CellsByGroup::from_wire(state.group_cells),
             hash,
         })
@@ -150,6 +150,7 @@ impl ControlSnapshot {
             deleted_groups: self.deleted_groups.to_wire(),
             views: self.views.to_wire(),
             partitions: self.sources.to_wire(),
+            replay_watches: self.sources.watches.to_wire(),
             group_cells: self.groups.iter().copied().collect(),
             ..Default::default()
         };

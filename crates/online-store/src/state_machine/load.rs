@@ -44,6 +44,7 @@ impl Apply<'_> {
     pub(super) fn load(&mut self, piece: LoadPiece) -> Result<LoadReply, Error> {
         let status = self.status_of_piece(&piece);
         let group = FeatureGroupId(piece.feature_group);
+        self.control.sources.watches.note_load(group);
         if let (Status::Applied | Status::BeforeWatermark, Some(first)) =
             (status, piece.rows.iter().map(|row| row.stamp).min())
         {

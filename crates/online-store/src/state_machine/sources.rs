@@ -9,17 +9,23 @@ use std::sync::Arc;
 use granary_proto::internal::source_command::Kind;
 use granary_proto::internal::source_reply::Status;
 use granary_proto::internal::{
-    ForgottenOffsets, PartitionProgress, PartitionState, SourceCommand, SourceOffset, SourceReply,
+    ForgottenOffsets, PartitionProgress, PartitionState, ReplayWatch, SourceCommand, SourceOffset, SourceReply,
 };
 use granary_types::Slot;
+
+use super::replay_watches::ReplayWatches;
 
 /// A shard remembers the taken offsets this far back from the progress. The backups of the shards end at different moments, so
 /// after a restore a consumer may begin before the progress of this shard.
 const KEPT_OFFSETS: u64 = 1 << 15;
 
-/// A part of the control state, by source and partition. Cheap to clone.
+/// A part of the control state. Cheap to clone.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Sources(Arc<BTreeMap<(u32, u32), Arc<PartitionState>>>);
+pub(crate) struct Sources {
+    /// By source and partition.
+    partitions: Arc<BTreeMap<(u32, u32), Arc<PartitionState>>>,
+    pub(crate) watches: ReplayWatches,
+}
 
 /// What a shard does with the write of a message.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -31,7 +37,8 @@ pub(crate) enum Admission {
 
 impl Sources {
     pub(crate) fn admit(&self, message: &SourceOffset, slot: Slot) -> Admission {
-        let Some(state) = self.0.get(&(message.source, message.partition)).filter(|it| it.owner == message.owner)
+        let Some(state) =
+            self.partitions.get(&(message.source, message.partition)).filter(|it| it.owner == message.owner)
         else {
             return Admission::Fenced;
         };
@@ -49,17 +56,22 @@ impl Sources {
     }
 
     pub(crate) fn apply(&mut self, command: &SourceCommand) -> SourceReply {
-        let known = || command.partitions.iter().map(|it| self.0.get(&(command.source, it.partition)));
+        let known = || command.partitions.iter().map(|it| self.partitions.get(&(command.source, it.partition)));
         let owner = known().flatten().map(|state| state.owner).max().unwrap_or(0);
         let is_permitted = match command.kind() {
             Kind::Claim => known().flatten().all(|it| (it.run, it.owner) <= (command.run, command.owner)),
-            Kind::Advance | Kind::Release => known().all(|state| state.is_some_and(|it| it.owner == command.owner)),
+            Kind::Advance | Kind::Release | Kind::Watch => {
+                known().all(|state| state.is_some_and(|it| it.owner == command.owner))
+            }
         };
         if !is_permitted {
             return SourceReply { status: Status::Fenced.into(), owner, partitions: Vec::new() };
         }
         let mut partitions = Vec::new();
         for progress in &command.partitions {
+            if command.kind() != Kind::Advance {
+                self.watches.replace(command.source, progress.partition, command.watch.as_ref());
+            }
             let state = self.partition(command.source, progress.partition);
             match command.kind() {
                 Kind::Claim => {
@@ -72,6 +84,7 @@ impl Sources {
                 Kind::Advance => advance(state, *progress),
                 // No consumer has the next token, so a write that is still on its way is refused.
                 Kind::Release => (state.taken, state.owner) = (BTreeMap::new(), state.owner.saturating_add(1)),
+                Kind::Watch => {}
             }
         }
         SourceReply { status: Status::Applied.into(), owner: command.owner, partitions }
@@ -79,7 +92,7 @@ impl Sources {
 
     /// Refuses the writes of the present claims of a source. A consumer learns of a purge when it claims its partitions again.
     pub(crate) fn fence(&mut self, source: u32) {
-        for (_, state) in Arc::make_mut(&mut self.0).range_mut((source, 0)..=(source, u32::MAX)) {
+        for (_, state) in Arc::make_mut(&mut self.partitions).range_mut((source, 0)..=(source, u32::MAX)) {
             // The token of a consumer is even.
             Arc::make_mut(state).owner |= 1;
         }
@@ -87,26 +100,28 @@ impl Sources {
 
     /// Forgets a source that was deleted.
     pub(crate) fn remove(&mut self, source: u32) {
-        Arc::make_mut(&mut self.0).retain(|(id, _), _| *id != source);
+        Arc::make_mut(&mut self.partitions).retain(|(id, _), _| *id != source);
+        self.watches.remove(source);
     }
 
     /// Adds the states of a restore.
     pub(crate) fn extend(&mut self, states: Vec<PartitionState>) {
-        Arc::make_mut(&mut self.0).extend(states.into_iter().map(|it| ((it.source, it.partition()), Arc::new(it))));
+        Arc::make_mut(&mut self.partitions)
+            .extend(states.into_iter().map(|it| ((it.source, it.partition()), Arc::new(it))));
     }
 
-    pub(crate) fn from_wire(states: Vec<PartitionState>) -> Self {
-        let mut sources = Self::default();
+    pub(crate) fn from_wire(states: Vec<PartitionState>, watches: Vec<ReplayWatch>) -> Self {
+        let mut sources = Self { watches: ReplayWatches::from_wire(watches), ..Self::default() };
         sources.extend(states);
         sources
     }
 
     pub(crate) fn to_wire(&self) -> Vec<PartitionState> {
-        self.0.values().map(|state| PartitionState::clone(state)).collect()
+        self.partitions.values().map(|state| PartitionState::clone(state)).collect()
     }
 
     fn partition(&mut self, source: u32, partition: u32) -> &mut PartitionState {
-        let state = Arc::make_mut(&mut self.0).entry((source, partition));
+        let state = Arc::make_mut(&mut self.partitions).entry((source, partition));
         Arc::make_mut(state.or_insert_with(|| Arc::new(empty(source, partition))))
     }
 }
@@ -171,7 +186,7 @@ mod tests {
 
     fn command(kind: Kind, run: u32, owner: u64, next_offset: u64) -> SourceCommand {
         let partitions = vec![PartitionProgress { partition: 0, next_offset, last: None }];
-        SourceCommand { kind: kind.into(), source: 7, run, owner, partitions }
+        SourceCommand { kind: kind.into(), source: 7, run, owner, partitions, watch: None }
     }
 
     fn message(owner: u64, offset: u64) -> SourceOffset {
@@ -229,7 +244,8 @@ mod tests {
     fn a_merged_shard_takes_exactly_what_its_old_shards_lack() {
         let (behind, ahead) = (shard(&[8, 12], 10).to_wire(), shard(&[9, 11, 99_999], 100_000).to_wire());
         let (first, second) = (BTreeSet::from([1]), BTreeSet::from([9]));
-        let mut merged = Sources::from_wire(merge_partition_states(&[(&first, &behind), (&second, &ahead)]));
+        let mut merged =
+            Sources::from_wire(merge_partition_states(&[(&first, &behind), (&second, &ahead)]), Vec::new());
         assert_eq!(merged.admit(&message(10, 13), Slot(1)), Admission::Fenced);
         assert_eq!(merged.apply(&command(Kind::Claim, 1, 1, 0)).partitions[0].next_offset(), 10);
         let is_new = |(offset, slot)| merged.admit(&message(1, offset), Slot(slot)) == Admission::New;

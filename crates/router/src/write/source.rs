@@ -13,7 +13,6 @@ use granary_shard_client::{ReplicaCallError, ReplicaPolicy, not_leader};
 use granary_types::record::RawValue;
 use granary_types::{
     Error, ErrorKind, FeatureGroup, FeatureGroupId, Idempotency, ShardId, Targets, Write, WriteId, WriteKind,
-    WriteStamp,
 };
 
 use super::encoded_record::EncodedRecord;
@@ -26,9 +25,8 @@ use crate::{Router, WriteAck, WriteClass};
 pub struct SourceWrite {
     write: Write,
     offset: SourceOffset,
-    /// If set, the outcome is `Unavailable` if the online record has changed after this stamp.
-    pub based_on: Option<WriteStamp>,
-    /// `None` until a shard has taken the write, or has refused its values.
+    /// `None` until a shard has taken the write, or has refused its values. `Unavailable` if the watch of a replay has seen a
+    /// competing write.
     pub outcome: Option<Result<WriteAck, Error>>,
 }
 
@@ -58,7 +56,7 @@ impl Router {
         let targets = Targets { online: group.online.is_some(), offline: group.offline.is_some() };
         let write =
             Write { id, idempotency: Idempotency::of_unique(id), ..self.complete(group, record, None, targets, None)? };
-        Ok(SourceWrite { write, offset, based_on: None, outcome: None })
+        Ok(SourceWrite { write, offset, outcome: None })
     }
 
     /// Waits until the quotas of the caller and of a group have room, and returns how many writes to send at most.
@@ -95,15 +93,13 @@ impl Router {
         let (settings, mut rest) = (&self.context.settings, &mut writes[..]);
         while !rest.is_empty() {
             let (mut messages, mut bytes) = (Vec::new(), 0);
-            for SourceWrite { write, offset, based_on, .. } in
-                rest.iter().take(settings.batch_writes_max).map(|it| &**it)
-            {
+            for SourceWrite { write, offset, .. } in rest.iter().take(settings.batch_writes_max).map(|it| &**it) {
                 bytes += write.row.len();
                 if bytes > settings.batch_bytes_max && !messages.is_empty() {
                     break;
                 }
                 let mut message = write_to_wire(write);
-                (message.source, message.based_on) = (Some(*offset), based_on.map_or(0, |stamp| stamp.0));
+                message.source = Some(*offset);
                 self.route(write.slot, &mut message);
                 messages.push(message);
             }
