@@ -1,9 +1,11 @@
 //! The lists of purged records, by which sources skip the older messages of these records (`docs/internals/adr/0060-sources.md`).
 //!
-//! Each purge of a group with a source leaves one object, whose name begins with the time of the purge.
+//! Each purge of a group with a source leaves one object, whose name begins with the time of the purge. The catalog has the time of the
+//! last purge, and each list has the time of the purge before. So a consumer notices if any list is lost.
 
 use futures::TryStreamExt;
 use granary_auth::{Action, Caller};
+use granary_proto::internal::AddPurge;
 use granary_proto::internal::change_source::Change;
 use granary_proto::v1::{ListPurgedRecordsRequest, ListPurgedRecordsResponse, PurgedRecords};
 use granary_types::{ApiError, ErrorKind, FeatureGroup};
@@ -17,6 +19,8 @@ use crate::{Context, Error};
 /// A record takes 8 bytes here, and 16 bytes in a consumer.
 const KEPT: Limit = Limit { purges: 10_000, bytes: 16_200_000 };
 const PAGE: Limit = Limit { purges: 100, bytes: 1 << 20 };
+/// An attempt fails if another purge of the group comes first.
+const ATTEMPTS_MAX: usize = 32;
 
 struct Limit {
     purges: usize,
@@ -32,6 +36,12 @@ impl Limit {
         });
         sums.take_while(|sum| *sum <= self.bytes).count()
     }
+
+    /// How many of the first objects must go to make room for a new object.
+    fn count_dropped(&self, objects: &[ObjectMeta], new_bytes: u64) -> usize {
+        let rest = Self { purges: self.purges - 1, bytes: self.bytes.saturating_sub(new_bytes) };
+        objects.len() - rest.count(objects.iter().rev())
+    }
 }
 
 impl Context {
@@ -42,24 +52,42 @@ impl Context {
         group: &FeatureGroup,
         records: &[String],
     ) -> Result<(), Error> {
-        let sources = self.sources_of(group);
-        if sources.is_empty() {
-            return Ok(());
-        }
-        let purged_at_ms = self.runtime.now_millis();
-        let list = PurgedRecords { purged_at_ms, hashes: records.iter().map(|it| xxh3_64(it.as_bytes())).collect() };
-        let name = format!("{purged_at_ms:020}-{}", job.state.borrow().id);
-        let path = self.warehouse.purged_records_directory(group)?.join(name);
-        self.warehouse.object_store().put(&path, list.encode_to_vec().into()).await?;
-        let router = self.router.for_caller(job.caller.clone());
-        for source in sources {
-            match router.record_source_change(source, Change::SetPurgedAtMs(purged_at_ms)).await {
-                Err(error) if error.kind != ErrorKind::NotFound => return Err(error.into()),
-                _ => {}
+        let (router, mut attempt) = (self.router.for_caller(job.caller.clone()), 0);
+        let hashes: Vec<_> = records.iter().map(|it| xxh3_64(it.as_bytes())).collect();
+        while !self.sources_of(group).is_empty() {
+            let catalog = router.current_catalog().await?;
+            let sources = catalog.sources().filter(|it| it.definition().feature_group_id == group.id.0);
+            let Some((previous_ms, source)) = sources.map(|it| (it.purged_at_ms, it.id)).max() else { break };
+            let purged_at_ms = self.runtime.now_millis().max(previous_ms + 1);
+            let list = PurgedRecords { purged_at_ms, hashes: hashes.clone(), previous_ms, dropped_until_ms: 0 };
+            let dropped = self.store_list(job, group, list).await?;
+            match router.record_source_change(source, Change::AddPurge(AddPurge { purged_at_ms, previous_ms })).await {
+                Ok(()) => return self.delete_lists(&dropped).await,
+                Err(error)
+                    if attempt < ATTEMPTS_MAX && [ErrorKind::Conflict, ErrorKind::NotFound].contains(&error.kind) =>
+                {
+                    attempt += 1;
+                }
+                Err(error) => return Err(error.into()),
             }
         }
-        let lists = self.lists_of(group).await?;
-        self.delete_lists(&lists[..lists.len() - KEPT.count(lists.iter().rev())]).await
+        Ok(())
+    }
+
+    /// Returns the older lists for which there is no more room.
+    async fn store_list(
+        &self,
+        job: &RunningJob,
+        group: &FeatureGroup,
+        mut list: PurgedRecords,
+    ) -> Result<Vec<ObjectMeta>, Error> {
+        let mut older = self.lists_of(group).await?;
+        older.truncate(KEPT.count_dropped(&older, list.encoded_len() as u64));
+        list.dropped_until_ms = older.last().and_then(time_of).unwrap_or(0);
+        let name = format!("{:020}-{}", list.purged_at_ms, job.state.borrow().id);
+        let path = self.warehouse.purged_records_directory(group)?.join(name);
+        self.warehouse.object_store().put(&path, list.encode_to_vec().into()).await?;
+        Ok(older)
     }
 
     /// The ids of the sources that write to a group.
@@ -108,5 +136,33 @@ impl Context {
             }
         }
         Ok(())
+    }
+}
+
+/// The time of the purge, in milliseconds since the Unix epoch.
+fn time_of(list: &ObjectMeta) -> Option<u64> {
+    list.location.filename()?.split_once('-')?.0.parse().ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_new_list_displaces_the_oldest_lists() {
+        let list = |size| ObjectMeta {
+            location: "00000000000000000017-job".into(),
+            last_modified: std::time::UNIX_EPOCH.into(),
+            size,
+            e_tag: None,
+            version: None,
+        };
+        let (older, limit) = ([40, 30, 20].map(list), |purges, bytes| Limit { purges, bytes });
+        let dropped = |limit: Limit| limit.count_dropped(&older, 10);
+        assert_eq!(
+            [limit(4, 100), limit(3, 100), limit(4, 99), limit(4, 59), limit(4, 5)].map(dropped),
+            [0, 1, 1, 2, 3]
+        );
+        assert_eq!(time_of(&older[0]), Some(17));
     }
 }

@@ -131,7 +131,11 @@ impl Restore {
     async fn stop_sources(&self, plan: &Plan) -> Result<(), Error> {
         for source in &plan.restored_catalog.sources {
             if plan.catalog.source(&source.name).is_ok_and(|it| it.stop_reason != source.stop_reason) {
-                let stop = Change::Stop(StopSource { revision: source.revision, reason: source.stop_reason.clone() });
+                let stop = Change::Stop(StopSource {
+                    revision: source.revision,
+                    reason: source.stop_reason.clone(),
+                    lost_purge_ms: 0,
+                });
                 self.client
                     .propose(Command::ChangeSource(ChangeSource { source: source.id, change: Some(stop) }))
                     .await?;

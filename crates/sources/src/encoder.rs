@@ -49,7 +49,7 @@ impl Encoder {
             Format::new(definition, connection, Handle::current())?,
         );
         let purges =
-            Purges::new(context.query_service.clone(), definitions.group.name.clone(), definitions.source.purged_at_ms);
+            Purges::new(context.query_service.clone(), definitions.group.name.clone(), Arc::clone(&definitions.source));
         Ok(Self { definitions, mapping, purges, format, router })
     }
 

@@ -10,6 +10,8 @@ pub(crate) enum Halt {
     Failed(Error),
     /// The source must not go on before a person has looked at this reason.
     Stop(String),
+    /// As `Stop`, because the warehouse lacks the list of the purge at this time, in milliseconds since the Unix epoch.
+    LostPurge(u64),
 }
 
 impl From<Error> for Halt {

@@ -674,9 +674,13 @@ class ListPurgedRecordsResponse(_message.Message):
     def __init__(self, purges: _Optional[_Iterable[_Union[PurgedRecords, _Mapping]]] = ..., next_page_token: _Optional[str] = ...) -> None: ...
 
 class PurgedRecords(_message.Message):
-    __slots__ = ("purged_at_ms", "hashes")
+    __slots__ = ("purged_at_ms", "hashes", "previous_ms", "dropped_until_ms")
     PURGED_AT_MS_FIELD_NUMBER: _ClassVar[int]
     HASHES_FIELD_NUMBER: _ClassVar[int]
+    PREVIOUS_MS_FIELD_NUMBER: _ClassVar[int]
+    DROPPED_UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
     purged_at_ms: int
     hashes: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, purged_at_ms: _Optional[int] = ..., hashes: _Optional[_Iterable[int]] = ...) -> None: ...
+    previous_ms: int
+    dropped_until_ms: int
+    def __init__(self, purged_at_ms: _Optional[int] = ..., hashes: _Optional[_Iterable[int]] = ..., previous_ms: _Optional[int] = ..., dropped_until_ms: _Optional[int] = ...) -> None: ...

@@ -8,7 +8,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Source(_message.Message):
-    __slots__ = ("name", "id", "rejected_group", "definition", "created_at_ms", "revision", "is_paused", "stop_reason", "run", "replay", "purged_at_ms")
+    __slots__ = ("name", "id", "rejected_group", "definition", "created_at_ms", "revision", "is_paused", "stop_reason", "run", "replay", "purged_at_ms", "lost_purge_ms")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     REJECTED_GROUP_FIELD_NUMBER: _ClassVar[int]
@@ -20,6 +20,7 @@ class Source(_message.Message):
     RUN_FIELD_NUMBER: _ClassVar[int]
     REPLAY_FIELD_NUMBER: _ClassVar[int]
     PURGED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    LOST_PURGE_MS_FIELD_NUMBER: _ClassVar[int]
     name: str
     id: int
     rejected_group: str
@@ -31,7 +32,8 @@ class Source(_message.Message):
     run: SourceRun
     replay: SourceReplay
     purged_at_ms: int
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., rejected_group: _Optional[str] = ..., definition: _Optional[_Union[SourceDefinition, _Mapping]] = ..., created_at_ms: _Optional[int] = ..., revision: _Optional[int] = ..., is_paused: bool = ..., stop_reason: _Optional[str] = ..., run: _Optional[_Union[SourceRun, _Mapping]] = ..., replay: _Optional[_Union[SourceReplay, _Mapping]] = ..., purged_at_ms: _Optional[int] = ...) -> None: ...
+    lost_purge_ms: int
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., rejected_group: _Optional[str] = ..., definition: _Optional[_Union[SourceDefinition, _Mapping]] = ..., created_at_ms: _Optional[int] = ..., revision: _Optional[int] = ..., is_paused: bool = ..., stop_reason: _Optional[str] = ..., run: _Optional[_Union[SourceRun, _Mapping]] = ..., replay: _Optional[_Union[SourceReplay, _Mapping]] = ..., purged_at_ms: _Optional[int] = ..., lost_purge_ms: _Optional[int] = ...) -> None: ...
 
 class SourceDefinition(_message.Message):
     __slots__ = ("sql", "description", "feature_group", "feature_group_id", "connection", "topic", "format", "start", "time_zone", "max_rejected", "outputs", "has_wildcard", "rejects_unknown_fields", "filter")

@@ -235,12 +235,32 @@ def test_no_older_message_brings_a_purged_record_back(granary, broker, cluster):
     assert granary.numbers("erased") == [1, 11, 15]
     granary.source("replay", "erased", "--overwrite")
     assert granary.numbers("erased") == [1, 6, 11, 15] and granary.rejected("erased") == []
-    (records,) = cluster.directory.rglob("purged-records/*/*")
-    records.rename(away := cluster.directory / "away")
-    granary.source("reset", "erased", "--start=beginning")
-    granary.wait_for("erased", "waiting", "lost the list of the purged records")
-    away.rename(records)
-    assert granary.numbers("erased") == [1, 1, 6, 6, 11, 11, 15, 15]
+
+
+def test_a_lost_list_of_purged_records_stops_the_source_and_a_displaced_list_does_not(granary, broker, cluster):
+    def purge(record):
+        granary.run("purge", "listed", "--record", record, "--yes")
+        return max(cluster.directory.rglob("purged-records/*/*"), key=lambda it: it.name)
+
+    def read_again():
+        granary.source("reset", "listed", "--start=beginning")
+        return granary.numbers("listed")
+
+    broker.send(topic := broker.create_topic(), events(range(4)))
+    granary.define(group("listed"), source("listed", topic))
+    granary.wait("listed")
+    first = purge(0)
+    # A purge that has died leaves such a list. Each has 125,000 hashes, which fill a page, and 16 such lists fit into the warehouse.
+    for number in range(17):
+        first.with_name(f"{int(first.name[:20]) + 1:020}-{number}").write_bytes(b"\x12\xc0\x84\x3d" + bytes(1_000_000))
+    second, _ = purge(1), purge(2)
+    assert not first.exists() and read_again() == [0, 3, 3]
+    second.unlink()
+    granary.source("reset", "listed", "--start=beginning")
+    granary.wait_for("listed", "stopped", "has lost the list of the records that were purged")
+    purge(1)
+    granary.source("resume", "listed")
+    assert granary.numbers("listed") == [0, 0, 3, 3, 3]
 
 
 def test_too_many_rejected_messages_stop_the_source_and_none_is_lost(granary, broker):

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use granary_proto::internal::change_source::Change;
-use granary_proto::internal::{DefineSource, DeleteGroup, DeleteSource};
+use granary_proto::internal::{AddPurge, DefineSource, DeleteGroup, DeleteSource};
 use granary_proto::v1::{Source, SourceDefinition, SourceReplay, SourceRun};
 use granary_types::names::check_no_other_case;
 use granary_types::rejected_messages::RejectedMessages;
@@ -38,6 +38,19 @@ impl CatalogState {
             None => self.new_source(command, definition)?,
         };
         Arc::make_mut(&mut self.sources).insert(source.name.clone(), Arc::new(source));
+        Ok(())
+    }
+
+    /// Each purge must follow the last purge, so that the lists in the warehouse form one chain.
+    fn add_purge(&mut self, group: u32, AddPurge { purged_at_ms, previous_ms }: AddPurge) -> Result<(), Error> {
+        let is_of_group = |source: &Source| source.definition().feature_group_id == group;
+        let last_ms = self.sources.values().filter(|it| is_of_group(it)).map(|it| it.purged_at_ms).max();
+        if last_ms != Some(previous_ms) || purged_at_ms <= previous_ms {
+            return Err(Error::new(ErrorKind::Conflict, "the group was purged meanwhile, try again"));
+        }
+        for source in Arc::make_mut(&mut self.sources).values_mut().filter(|it| is_of_group(it)).map(Arc::make_mut) {
+            (source.purged_at_ms, source.revision) = (purged_at_ms, source.revision + 1);
+        }
         Ok(())
     }
 
@@ -96,8 +109,11 @@ impl CatalogState {
             Change::SetStart(start) if start.number == run.number && run.start_offsets.is_empty() => {
                 source.run = Some(start.clone())
             }
-            Change::Stop(stop) if stop.revision == source.revision => source.stop_reason.clone_from(&stop.reason),
-            Change::SetPurgedAtMs(time_ms) => source.purged_at_ms = source.purged_at_ms.max(*time_ms),
+            Change::Stop(stop) if stop.revision == source.revision => {
+                source.stop_reason.clone_from(&stop.reason);
+                source.lost_purge_ms = source.lost_purge_ms.max(stop.lost_purge_ms);
+            }
+            Change::AddPurge(purge) => return self.add_purge(source.definition().feature_group_id, *purge),
             Change::SetReplay(new) if is_next_replay(replay, *new) => source.replay = Some(*new),
             _ => return Err(Error::new(ErrorKind::Conflict, "the source was changed meanwhile, try again")),
         }
