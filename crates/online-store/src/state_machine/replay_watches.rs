@@ -14,10 +14,13 @@ use granary_types::{FeatureGroupId, Write, WriteKind};
 pub(crate) struct ReplayWatches(BTreeMap<u32, Arc<ReplayWatch>>);
 
 impl ReplayWatches {
-    /// Ends the watch of a partition, and begins the next watch if there is one.
-    pub(crate) fn replace(&mut self, source: u32, partition: u32, next: Option<&ReplayWatch>) {
+    /// Changes nothing if the source has a watch.
+    pub(crate) fn begin(&mut self, source: u32, partition: u32, watch: &ReplayWatch) {
+        self.0.entry(source).or_insert_with(|| Arc::new(ReplayWatch { source, partition, ..watch.clone() }));
+    }
+
+    pub(crate) fn end(&mut self, source: u32, partition: u32) {
         self.0.retain(|_, watch| (watch.source, watch.partition) != (source, partition));
-        self.0.extend(next.map(|watch| (source, Arc::new(ReplayWatch { source, partition, ..watch.clone() }))));
     }
 
     pub(crate) fn remove(&mut self, source: u32) {

@@ -69,10 +69,8 @@ impl Sources {
         }
         let mut partitions = Vec::new();
         for progress in &command.partitions {
-            if command.kind() != Kind::Advance {
-                self.watches.replace(command.source, progress.partition, command.watch.as_ref());
-            }
             let state = self.partition(command.source, progress.partition);
+            let old_owner = state.owner;
             match command.kind() {
                 Kind::Claim => {
                     if state.run < command.run {
@@ -85,6 +83,13 @@ impl Sources {
                 // No consumer has the next token, so a write that is still on its way is refused.
                 Kind::Release => (state.taken, state.owner) = (BTreeMap::new(), state.owner.saturating_add(1)),
                 Kind::Watch => {}
+            }
+            // A command may arrive again, and must not erase what the watch has noted since.
+            if state.owner != old_owner {
+                self.watches.end(command.source, progress.partition);
+            }
+            if let Some(watch) = &command.watch {
+                self.watches.begin(command.source, progress.partition, watch);
             }
         }
         SourceReply { status: Status::Applied.into(), owner: command.owner, partitions }
@@ -223,6 +228,21 @@ mod tests {
         assert_eq!(sources.apply(&command(Kind::Claim, 1, 10, 0)).status(), Status::Fenced);
         assert_eq!(sources.admit(&message(10, 4), Slot(0)), Admission::Fenced);
         assert!(sources.apply(&command(Kind::Claim, 1, 12, 0)).partitions[0].has_taken(3));
+    }
+
+    #[test]
+    fn a_watch_ends_with_its_claim_and_not_with_a_repeated_command() {
+        let watch = Some(ReplayWatch { feature_group: 3, ..ReplayWatch::default() });
+        let (mut sources, begin) = (shard(&[], 0), SourceCommand { watch, ..command(Kind::Watch, 1, 10, 0) });
+        sources.apply(&begin);
+        sources.watches.note_load(granary_types::FeatureGroupId(3));
+        sources.apply(&command(Kind::Claim, 1, 10, 0));
+        sources.apply(&begin);
+        let mut restarted = Sources::from_wire(sources.to_wire(), sources.watches.to_wire());
+        assert!(restarted.watches.to_wire()[0].has_load);
+        restarted.apply(&command(Kind::Release, 1, 10, 0));
+        assert_eq!(restarted.apply(&begin).status(), Status::Fenced);
+        assert_eq!(restarted.watches.to_wire(), []);
     }
 
     #[test]
