@@ -77,7 +77,25 @@ impl RunningJob {
 
     /// Waits until no load or revert of the group writes, including those that wait for their takeover.
     pub(crate) async fn wait_for_writing_jobs(&self, runtime: &Runtime) -> Result<(), Error> {
-        while let Some(job) = with_retries(runtime, || self.writing_job(writes_rows)).await? {
+        self.wait_while(runtime, || self.writing_job(writes_rows)).await
+    }
+
+    /// Waits while another job brings this load online, which saves the work of doing it twice.
+    pub(crate) async fn wait_for_same_load(&self, runtime: &Runtime, load_id: &str) -> Result<(), Error> {
+        self.wait_while(runtime, || self.job_of_load(load_id)).await
+    }
+
+    /// Waits for the purges of the group with lower ids, because each purge deletes the files that another purge reads.
+    pub(crate) async fn wait_for_earlier_purges(&self, runtime: &Runtime) -> Result<(), Error> {
+        self.wait_while(runtime, || self.earlier_purge()).await
+    }
+
+    async fn wait_while<F: Future<Output = Result<Option<Job>, Error>>>(
+        &self,
+        runtime: &Runtime,
+        find: impl Fn() -> F,
+    ) -> Result<(), Error> {
+        while let Some(job) = with_retries(runtime, &find).await? {
             self.step(&format!("wait for the {} of job {}", job.kind().word(), job.id));
             self.check_not_stopped()?;
             runtime.sleep(POLL_INTERVAL).await;
@@ -85,14 +103,14 @@ impl RunningJob {
         Ok(())
     }
 
-    /// Waits while another job brings this load online, which saves the work of doing it twice.
-    pub(crate) async fn wait_for_same_load(&self, runtime: &Runtime, load_id: &str) -> Result<(), Error> {
-        while let Some(job) = with_retries(runtime, || self.job_of_load(load_id)).await? {
-            self.step(&format!("wait for the load of job {}", job.id));
-            self.check_not_stopped()?;
-            runtime.sleep(POLL_INTERVAL).await;
+    async fn earlier_purge(&self) -> Result<Option<Job>, Error> {
+        for id in self.store.running().await?.into_keys().filter(|id| *id < self.id) {
+            let job = self.other_job_of_group(&id).await?;
+            if job.as_ref().is_some_and(|it| it.state() == JobState::Running && it.kind() == JobKind::Purge) {
+                return Ok(job);
+            }
         }
-        Ok(())
+        Ok(None)
     }
 
     async fn job_of_load(&self, load_id: &str) -> Result<Option<Job>, Error> {

@@ -197,6 +197,7 @@ impl Context {
         if !stamped.is_empty() {
             self.erase_in_backup(&purge.former, group.id, &stamped).await?;
         }
+        job.wait_for_earlier_purges(&self.runtime).await?;
         job.step("erase from the history");
         self.query.forget_served(group).await;
         self.query.wait_until_flushed(group.id).await?;

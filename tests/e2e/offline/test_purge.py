@@ -1,5 +1,6 @@
 """`granary purge`: afterwards no file of Granary has the identifier, and all other records are unchanged."""
 
+import concurrent.futures
 import hashlib
 import json
 import pathlib
@@ -137,6 +138,15 @@ def test_texts_of_queries_and_names_of_files_are_erased_or_in_the_receipt(name, 
         wait_until(books.caught_up, 60, "the newest version in Iceberg")
         assert books.rows() == len(polars.read_delta(str(books.directory / "data"))) == 2
         assert files_with(server.data_dir, PERSON) == []
+
+
+def test_purges_of_one_group_wait_for_each_other(server, name):
+    create_users(server.client("sagemaker"), name)
+    for number in range(5):
+        put(server, name, f"user-{number}", number)
+    with concurrent.futures.ThreadPoolExecutor(4) as pool:
+        list(pool.map(lambda number: server.granary("purge", name, "--record", f"user-{number}", "--yes"), range(4)))
+    assert trips(server, name) == [4]
 
 
 def test_a_purge_fails_while_a_node_is_down_and_succeeds_when_it_is_repeated(tmp_path):
