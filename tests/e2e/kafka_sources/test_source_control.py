@@ -235,6 +235,9 @@ def test_no_older_message_brings_a_purged_record_back(granary, broker, cluster):
     assert granary.numbers("erased") == [1, 11, 15]
     granary.source("replay", "erased", "--overwrite")
     assert granary.numbers("erased") == [1, 6, 11, 15] and granary.rejected("erased") == []
+    granary.define(source("erased", topic, rest="AS SELECT *").replace("erased_in", "second_in"))
+    granary.wait("second")
+    assert granary.numbers("erased") == [1, 1, 6, 6, 11, 11, 15, 15]
 
 
 def test_a_lost_list_of_purged_records_stops_the_source_and_a_displaced_list_does_not(granary, broker, cluster):

@@ -74,7 +74,9 @@ impl CatalogState {
         let declared_retention_seconds = group.offline.as_ref().map(|_| command.retention_seconds);
         let group = FeatureGroup { rejected_messages: Some(Arc::new(origin)), declared_retention_seconds, ..group };
         let group = self.add_group(Arc::new(group), create)?;
+        let sibling = self.sources.values().find(|it| it.definition().feature_group_id == definition.feature_group_id);
         Ok(Source {
+            purged_at_ms: sibling.map_or(0, |it| it.purged_at_ms),
             name: command.name.clone(),
             id: group.id.0,
             rejected_group: group.name.clone(),
