@@ -3,7 +3,7 @@
 use granary_types::{Error, EventTime, FeatureGroup, Write};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
-use crate::internal::{PartitionState, ReplayWatch};
+use crate::internal::{PartitionProgress, PartitionState, ReplayWatch};
 use crate::v1::{Source, SourceDefinition, SourceRun, SourceStatus};
 
 /// Where a source begins to read.
@@ -104,6 +104,13 @@ impl ReplayWatch {
     pub fn keys_of(write: &Write) -> [u64; 2] {
         let of_record = xxh3_64(write.record.as_bytes());
         [of_record, xxh3_64_with_seed(&write.event_time.nanos().to_le_bytes(), of_record)]
+    }
+}
+
+impl PartitionProgress {
+    /// Progress only moves to a higher rank: to a later offset, or to the same offset with its first fingerprint.
+    pub fn rank(&self) -> (u64, bool) {
+        (self.next_offset, self.last.is_some())
     }
 }
 

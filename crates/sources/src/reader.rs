@@ -134,7 +134,8 @@ impl Reader {
             let (known, message) = (self.progress.get(&partition)?, last_messages.get(&partition));
             let last = message.map(|it| fingerprint(it)).or(known.last);
             let progress = PartitionProgress { partition, next_offset: position, last };
-            (position > known.next_offset).then(|| (partition, (progress, message.and_then(|it| it.timestamp_ms))))
+            let timestamp_ms = message.filter(|it| it.offset >= known.next_offset).and_then(|it| it.timestamp_ms);
+            (progress.rank() > known.rank()).then_some((partition, (progress, timestamp_ms)))
         });
         moved.collect()
     }

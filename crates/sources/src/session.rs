@@ -301,7 +301,7 @@ fn first_progress(run: &SourceRun, claim: &Claim) -> Vec<PartitionProgress> {
     first.collect()
 }
 
-/// The partition, and the offset at which its reading begins.
+/// The partition, and the offset at which its reading begins: that of an earlier message, for its fingerprint.
 fn first_offset(
     &PartitionProgress { partition, next_offset, last }: &PartitionProgress,
     sample: &Sample,
@@ -314,7 +314,10 @@ fn first_offset(
         ))),
         begin => Ok((
             partition,
-            last.map(|it| it.offset).filter(|it| (begin..next_offset).contains(it)).unwrap_or(next_offset),
+            last.map(|it| it.offset)
+                .or(next_offset.checked_sub(1))
+                .filter(|it| (begin..next_offset).contains(it))
+                .unwrap_or(next_offset),
         )),
     }
 }

@@ -114,16 +114,19 @@ def test_a_topic_that_was_created_again_stops_the_source(granary, broker, name, 
     granary.wait_for(name, "stopped", "created again")
 
 
-def test_a_topic_that_was_created_again_during_the_first_writes_stops_the_source(granary, broker):
+def test_a_topic_that_was_created_again_before_the_first_progress_stops_the_source(granary, broker):
+    """One source is in the middle of its first writes, and the other has begun at the end."""
     broker.send(topic := broker.create_topic(), events(range(500)))
-    granary.run("quota", "set", "--principal=source:early_in", "--writes-per-second=1")
-    granary.define(group("early"), source("early", topic))
-    wait_until(lambda: granary.run("scan", "early"), PATIENCE, "the first write")
-    granary.source("pause", "early")
+    granary.run("quota", "set", "--principal=source:slowed_in", "--writes-per-second=1")
+    granary.define(group("slowed"), source("slowed", topic), group("idle"), source("idle", topic, options=", start 'end'"))
+    wait_until(lambda: granary.run("scan", "slowed"), PATIENCE, "the first write")
+    granary.source("pause", "slowed")
+    granary.wait("idle")
     broker.delete_topic(topic)
-    broker.send(broker.create_topic(name=topic), events(range(500, 1_000)))
-    granary.source("resume", "early")
-    granary.wait_for("early", "stopped", "created again")
+    broker.send(broker.create_topic(name=topic), events(range(500, 1_001)))
+    granary.source("resume", "slowed")
+    for name in ("slowed", "idle"):
+        granary.wait_for(name, "stopped", "created again")
 
 
 def test_rejected_messages_are_kept_and_replayed_once(granary, broker):

@@ -140,8 +140,7 @@ fn empty(source: u32, partition: u32) -> PartitionState {
 }
 
 fn advance(state: &mut PartitionState, progress: PartitionProgress) {
-    let rank = |it: PartitionProgress| (it.next_offset, it.last.is_some());
-    if Some(rank(progress)) <= state.progress.map(rank) {
+    if Some(progress.rank()) <= state.progress.map(|it| it.rank()) {
         return;
     }
     state.progress = Some(progress);
