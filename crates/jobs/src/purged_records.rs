@@ -8,7 +8,7 @@ use granary_auth::{Action, Caller};
 use granary_proto::internal::AddPurge;
 use granary_proto::internal::change_source::Change;
 use granary_proto::v1::{ListPurgedRecordsRequest, ListPurgedRecordsResponse, PurgedRecords};
-use granary_types::{ApiError, ErrorKind, FeatureGroup};
+use granary_types::{ApiError, ErrorKind, FeatureGroup, WriteStamp};
 use object_store::{ObjectMeta, ObjectStoreExt};
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
@@ -58,7 +58,9 @@ impl Context {
             let catalog = router.current_catalog().await?;
             let sources = catalog.sources().filter(|it| it.definition().feature_group_id == group.id.0);
             let Some((previous_ms, source)) = sources.map(|it| (it.purged_at_ms, it.id)).max() else { break };
-            let purged_at_ms = self.runtime.now_millis().max(previous_ms + 1);
+            // By the clock of the nodes, as the times of all writes are. An erasure without records only returns a stamp.
+            let now = WriteStamp(self.erase_in_shard(catalog.shards()[0].id, group, &[]).await?.stamp);
+            let purged_at_ms = (now.micros().cast_unsigned() / 1_000).max(previous_ms + 1);
             let list = PurgedRecords { purged_at_ms, hashes: hashes.clone(), previous_ms, dropped_until_ms: 0 };
             let dropped = self.store_list(job, group, list).await?;
             match router.record_source_change(source, Change::AddPurge(AddPurge { purged_at_ms, previous_ms })).await {
