@@ -9,7 +9,7 @@ use granary_proto::internal::{
     PartitionProgress, PartitionState, ReplayWatch, SourceCommand, SourceOffset, SourceReply,
 };
 use granary_router::{Router, read_only_error};
-use granary_types::{Error, ErrorKind, ShardId};
+use granary_types::{Error, ErrorKind, ShardId, WriteStamp};
 
 /// The first attempt only guesses a token that is high enough.
 const ATTEMPTS: usize = 3;
@@ -67,10 +67,18 @@ impl Claim {
         check_applied(&self.send(self.command(Kind::Advance, progress)).await?)
     }
 
-    /// Makes all shards note the writes that compete with the writes of a replay, until the claim ends.
-    pub(crate) async fn watch(&self, watch: ReplayWatch) -> Result<(), Error> {
-        let command = SourceCommand { watch: Some(watch), ..self.command(Kind::Watch, self.progress()) };
-        check_applied(&self.send(command).await?)
+    /// Makes all shards note the writes that compete with the writes of a replay, until the claim ends. Returns the stamp of the last change of the
+    /// group that a shard has forgotten. A repetition changes nothing.
+    pub(crate) async fn watch(&self, watch: ReplayWatch) -> Result<WriteStamp, Error> {
+        let replies =
+            self.send(SourceCommand { watch: Some(watch), ..self.command(Kind::Watch, self.progress()) }).await?;
+        check_applied(&replies)?;
+        Ok(WriteStamp(replies.iter().map(|reply| reply.forgotten_stamp).max().unwrap_or(0)))
+    }
+
+    /// Fails unless all shards still have this claim, which a restored shard has not.
+    pub(crate) async fn check(&self) -> Result<(), Error> {
+        self.advance(self.progress()).await
     }
 
     /// Makes the shards forget the taken offsets, unless another consumer has claimed the partitions.

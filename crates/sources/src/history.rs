@@ -47,7 +47,7 @@ pub(crate) async fn wait_for_table(service: &Channel, group: &FeatureGroup) -> R
     }
 }
 
-/// The rivals of each write. A write comes with the time of its rejection, in microseconds since the Unix epoch.
+/// The rivals of each write. A write comes with the time of its message, in microseconds since the Unix epoch.
 pub(crate) async fn rivals(
     service: &Channel,
     group: &FeatureGroup,
@@ -69,7 +69,8 @@ pub(crate) async fn rivals(
     Ok(rivals)
 }
 
-/// The first 16 digits of a write id name the source, the run and the partition, and the other digits are the offset.
+/// A write id has 8 digits for the source, 4 for the run, 4 for the partition and 16 for the offset. A higher offset in another run
+/// proves nothing, because the topic may have been created again.
 fn query(group: &FeatureGroup, writes: &[(&Write, i64)]) -> String {
     let identifier = group.record_identifier_feature();
     let key = |write: &Write| {
@@ -80,9 +81,9 @@ fn query(group: &FeatureGroup, writes: &[(&Write, i64)]) -> String {
             _ => text,
         }
     };
-    let row = |(index, (write, rejected_at_us)): (usize, &(&Write, i64))| {
+    let row = |(index, (write, time_us)): (usize, &(&Write, i64))| {
         let (micros, nanos) = (write.event_time.micros(), write.event_time.subsec_nanos() % 1_000);
-        format!("({index}, {}, {micros}, {nanos}, '{:032x}', {rejected_at_us})", key(write), write.id.0)
+        format!("({index}, {}, {micros}, {nanos}, '{:032x}', {time_us})", key(write), write.id.0)
     };
     let rows = Vec::from_iter(writes.iter().enumerate().map(row)).join(", ");
     let keys = Vec::from_iter(writes.iter().map(|(write, _)| key(write))).join(", ");
@@ -97,8 +98,11 @@ fn query(group: &FeatureGroup, writes: &[(&Write, i64)]) -> String {
     format!(
         r#"SELECT m.number, max(h.granary_write_stamp), count(*) FILTER (WHERE
              CASE WHEN left(h.granary_write_id, 16) = left(m.id, 16) THEN h.granary_write_id > m.id
-                  ELSE h.granary_write_stamp / 1000 > m.rejected_at END)
-           FROM "{}" h JOIN (VALUES {rows}) m (number, record, micros, nanos, id, rejected_at) ON h."{name}" = m.record
+                  WHEN h.granary_write_id < m.id AND left(h.granary_write_id, 8) = left(m.id, 8)
+                       AND substr(h.granary_write_id, 13, 4) = substr(m.id, 13, 4)
+                       AND right(h.granary_write_id, 16) < right(m.id, 16) THEN false
+                  ELSE h.granary_write_stamp / 1000 > m.time_us END)
+           FROM "{}" h JOIN (VALUES {rows}) m (number, record, micros, nanos, id, time_us) ON h."{name}" = m.record
            WHERE h."{name}" IN ({keys}) AND h.granary_operation IN ('put', 'delete', 'reset') AND {competes}
            GROUP BY m.number"#,
         group.name,

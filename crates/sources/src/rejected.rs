@@ -93,6 +93,12 @@ impl Rejected {
         Self { reason: reason.message, ..self }
     }
 
+    /// The time from which a write or a purge counts as later than the message, in microseconds since the Unix epoch. The producer's
+    /// time stays if the message is rejected again, and either clock may be ahead.
+    pub(crate) fn time_us(&self) -> i64 {
+        self.message.timestamp_ms.map_or(i64::MAX, |ms| ms.saturating_mul(1_000)).min(self.rejected_at_us)
+    }
+
     /// The length of the key and of the whole value.
     pub(crate) fn bytes(&self) -> usize {
         self.message.key.as_ref().map_or(0, Vec::len) + self.value_bytes.unwrap_or(0)

@@ -2,7 +2,8 @@
 //!
 //! A message is written to its group in one shard, and deleted from the rejected messages in another. Both are writes of a
 //! partition that no topic has, whose offsets are hashes of the messages' ids. So after a crash between the two writes, the
-//! next claim says which messages only lack their delete.
+//! next claim says which messages only lack their delete. A restore may lose the last writes of any shard, so each step waits until
+//! the backup has the step before.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -10,11 +11,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::try_join_all;
+use granary_backup::ClusterClient;
 use granary_proto::internal::change_source::Change;
 use granary_proto::internal::{ReplayWatch, SourceOffset};
 use granary_proto::v1::SourceReplay;
 use granary_router::{Consistency, GetCommand, ListCommand, OnlineState, SourceWrite};
-use granary_types::{Error, ErrorKind, FeatureGroup, Write, WriteKind, WriteStamp};
+use granary_types::{Error, ErrorKind, FeatureGroup, Version, Write, WriteKind, WriteStamp};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::claim::Claim;
@@ -34,9 +36,13 @@ const RECORDS_PER_READ: usize = 128;
 /// One replay takes at most so many messages.
 const MESSAGES_MAX: usize = 1_000_000;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
+const BACKUP_TIMEOUT: Duration = Duration::from_secs(60);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 const OVERTAKEN: &str = "the message might replace a write or a load that came during the replay: replay again";
-const WOULD_REPLACE: &str = "the message would replace a later write of its record: replay with --overwrite";
+const WOULD_REPLACE: &str = "the message would replace a later write of its record, which after a reset may be the message \
+                             itself: delete the message, or replay with --overwrite";
+const MAY_UNDO: &str = "the online store has forgotten deletes that came after the message, and no history says whether the \
+                        record was among them: delete the message, or replay with --overwrite";
 
 /// The writes that a replay makes for a message.
 #[derive(Clone, Copy)]
@@ -47,6 +53,7 @@ enum Step {
 
 struct Replay<'a> {
     session: &'a Session<'a>,
+    cluster: ClusterClient,
     result: SourceReplay,
     /// The stamp of the last online version that this replay has written, by the hash of its record.
     own_stamps: HashMap<u64, WriteStamp>,
@@ -67,7 +74,8 @@ impl Session<'_> {
                 }
                 continue;
             };
-            let mut replay = Replay { session: self, result, own_stamps: HashMap::new(), table_error: None };
+            let cluster = ClusterClient::new(&context.runtime, context.catalog.clone());
+            let mut replay = Replay { session: self, cluster, result, own_stamps: HashMap::new(), table_error: None };
             while let Err(halt) = replay.run().await {
                 let Halt::Failed(error) = halt else { return Err(halt) };
                 tracing::warn!(source = source.name, %error, "the replay fails, and is tried again");
@@ -90,14 +98,14 @@ impl Replay<'_> {
     async fn run(&mut self) -> Result<(), Halt> {
         self.result.still_rejected = 0;
         let all = self.list().await?;
+        self.cluster.wait_for_backup(BACKUP_TIMEOUT).await?;
         let mut rest = all.chunks(RECORDS_PER_READ).peekable();
         while rest.peek().is_some() {
             let claim = self.claim().await?;
             let (repeated, rejected) = self.find_repeated(self.read_round(&mut rest).await?, &all).await?;
-            self.settle(&claim, repeated.into_iter().map(|it| (it, Ok(())))).await?;
             let outcomes = self.write_to_group(&claim, &rejected).await?;
-            self.settle(&claim, rejected.into_iter().zip(outcomes)).await?;
-            claim.release().await?;
+            let repeated = repeated.into_iter().map(|it| (it, Ok(())));
+            self.finish_round(claim, repeated.chain(rejected.into_iter().zip(outcomes))).await?;
         }
         Ok(())
     }
@@ -142,8 +150,7 @@ impl Replay<'_> {
             let mut ids = self.list().await?;
             ids.retain(|id| state.has_taken(offset(&claim, *id, Step::ToGroup).offset));
             let written = self.get(&ids).await?;
-            self.settle(&claim, written.into_iter().map(|it| (it, Ok(())))).await?;
-            claim.release().await?;
+            self.finish_round(claim, written.into_iter().map(|it| (it, Ok(())))).await?;
         }
     }
 
@@ -208,8 +215,7 @@ impl Replay<'_> {
             Err(halt) => return Err(halt),
         }
         if !self.result.overwrites && !encoded.is_empty() {
-            let writes: Vec<_> =
-                encoded.iter().map(|(index, it)| (it.write(), rejected[*index].rejected_at_us)).collect();
+            let writes: Vec<_> = encoded.iter().map(|(index, it)| (it.write(), rejected[*index].time_us())).collect();
             for ((index, _), result) in encoded.iter().zip(self.check_later_writes(claim, &writes).await?) {
                 results[*index] = result;
             }
@@ -230,24 +236,32 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Returns for each write whether it may be sent. A write comes with the time of its rejection. The stores have the writes
+    /// Returns for each write whether it may be sent. A write comes with the time of its message. The stores have the writes
     /// from before the watch, and the shards refuse to replace the writes after that.
     async fn check_later_writes(
         &mut self,
         claim: &Claim,
         writes: &[(&Write, i64)],
     ) -> Result<Vec<Result<(), Error>>, Error> {
-        claim.watch(ReplayWatch::of(self.group(), writes.iter().map(|(write, _)| *write))).await?;
+        let watch = ReplayWatch::of(self.group(), writes.iter().map(|(write, _)| *write));
+        claim.watch(watch.clone()).await?;
         let rivals = match self.rivals(writes).await {
             Ok(rivals) => rivals,
             Err(error) => return Ok(vec![Err(error); writes.len()]),
         };
-        let check = |((&(write, rejected_at_us), rivals), state): ((&(&Write, i64), Rivals), OnlineState)| {
-            let is_replacing =
-                rivals.is_any_later || self.replaces(write, &state, rivals.last_stamp_us.max(rejected_at_us));
-            if is_replacing { Err(Error::invalid(WOULD_REPLACE)) } else { Ok(()) }
+        let states = self.online_states(writes).await?;
+        // After the reads, so that nothing is forgotten in between. A history has the deletes that the shards have forgotten.
+        let forgotten = if self.group().offline.is_none() { claim.watch(watch).await? } else { WriteStamp(0) };
+        let check = |((&(write, time_us), rivals), state): ((&(&Write, i64), Rivals), OnlineState)| {
+            if rivals.is_any_later || self.replaces(write, &state, rivals.last_stamp_us.max(time_us)) {
+                Err(Error::invalid(WOULD_REPLACE))
+            } else if may_undo_delete((write, time_us), &state, forgotten) {
+                Err(Error::invalid(MAY_UNDO))
+            } else {
+                Ok(())
+            }
         };
-        Ok(writes.iter().zip(rivals).zip(self.online_states(writes).await?).map(check).collect())
+        Ok(writes.iter().zip(rivals).zip(states).map(check).collect())
     }
 
     async fn online_states(&self, writes: &[(&Write, i64)]) -> Result<Vec<OnlineState>, Error> {
@@ -287,8 +301,7 @@ impl Replay<'_> {
     async fn find_purged(&self, encoded: &[(usize, SourceWrite)], rejected: &[Rejected]) -> Result<Vec<usize>, Halt> {
         let mut purged = Vec::new();
         for (index, write) in encoded {
-            let Rejected { rejected_at_us, message, .. } = &rejected[*index];
-            let time_ms = message.timestamp_ms.unwrap_or(i64::MAX).min(rejected_at_us / 1_000);
+            let time_ms = rejected[*index].time_us() / 1_000;
             purged.extend(self.session.encoder.purges.has_purged(write.write(), time_ms).await?.then_some(index));
         }
         Ok(purged)
@@ -317,15 +330,15 @@ impl Replay<'_> {
     fn replaces(&self, write: &Write, state: &OnlineState, known_until_us: i64) -> bool {
         let uses_write_time = self.group().uses_write_time;
         let replaced = state.version.filter(|it| uses_write_time || it.event_time == write.event_time);
-        let undone = state.hard_delete.filter(|it| uses_write_time || it.event_time >= write.event_time);
+        let undone = state.hard_deletes().filter(|it| uses_write_time || it.event_time >= write.event_time);
         let own = self.own_stamps.get(&xxh3_64(write.record.as_bytes()));
-        replaced.iter().chain(&undone).any(|it| it.stamp.micros() > known_until_us && Some(&it.stamp) != own)
+        replaced.into_iter().chain(undone).any(|it| it.stamp.micros() > known_until_us && Some(&it.stamp) != own)
     }
 
     /// Deletes the messages that are done from the rejected messages, and gives the others their present reasons.
-    async fn settle(
+    async fn finish_round(
         &mut self,
-        claim: &Claim,
+        claim: Claim,
         results: impl Iterator<Item = (Rejected, Result<(), Error>)>,
     ) -> Result<(), Error> {
         let (encoder, mut writes, mut replayed) = (&self.session.encoder, Vec::new(), 0);
@@ -337,17 +350,32 @@ impl Replay<'_> {
                 Err(reason) if reason.message == rejected.reason => continue,
                 Err(reason) => (WriteKind::Put, rejected.with_reason(reason)),
             };
-            writes.push(encoder.encode_rejected(kind, &rejected, offset(claim, rejected.id, Step::ToRejected))?);
+            writes.push(encoder.encode_rejected(kind, &rejected, offset(&claim, rejected.id, Step::ToRejected))?);
         }
+        self.wait_for_backup(&claim).await?;
         self.session.write(&mut writes).await?;
         self.result.replayed += replayed as u64;
         self.session.runner.metrics.count(&encoder.definitions.source.name, "replayed", replayed);
-        Ok(())
+        self.wait_for_backup(&claim).await?;
+        claim.release().await
+    }
+
+    /// Waits until no restore can lose the writes of a claim.
+    async fn wait_for_backup(&self, claim: &Claim) -> Result<(), Error> {
+        self.cluster.wait_for_backup(BACKUP_TIMEOUT).await?;
+        claim.check().await
     }
 
     fn group(&self) -> &Arc<FeatureGroup> {
         &self.session.encoder.definitions.group
     }
+}
+
+/// Whether a forgotten delete of a record may be later than a message at this time, and would be undone by the message's write.
+fn may_undo_delete((write, time_us): (&Write, i64), state: &OnlineState, forgotten: WriteStamp) -> bool {
+    let is_behind = |it: Version| write.stamped_feature.is_none() && it.event_time > write.event_time;
+    let is_unaffected = |it: Version| it.stamp.micros() <= time_us || is_behind(it);
+    forgotten.0 > 0 && forgotten.micros() > time_us && !state.version.is_some_and(is_unaffected)
 }
 
 fn offset(claim: &Claim, id: MessageId, step: Step) -> SourceOffset {

@@ -10,8 +10,9 @@ import pytest
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import NewPartitions
 
+from brokers import write_connections
 from restores import CONFLICT, IN_USE, INVALID, time_text
-from secured import TIME
+from secured import TIME, Cluster
 from servers import wait_until
 from source_commands import PATIENCE, Commands, source
 
@@ -214,15 +215,35 @@ def test_a_replay_writes_nothing_while_a_load_runs(granary, broker, cluster, tmp
     assert granary.source("replay", "loading")["replayed"] == 1
 
 
-def test_a_message_that_two_runs_have_rejected_is_replayed_once(granary, broker):
-    broker.send(topic := broker.create_topic(), events([1], note="new"))
+def test_a_message_that_two_runs_have_rejected_is_replayed_once_and_replaces_no_write_in_between(granary, broker):
+    broker.send(topic := broker.create_topic(), [*events([1]), *events([6, 2], note="new")])
     granary.define(group("twice"), source("twice", topic))
     granary.wait("twice")
+    granary.run("put", "twice", "id=2", f"at={TIME}", "n=22")
     granary.source("reset", "twice", "--start=beginning")
-    assert granary.numbers("twice") == [] and len(granary.rejected("twice")) == 2
+    assert granary.numbers("twice") == [1, 1, 22] and len(granary.rejected("twice")) == 4
     granary.define(source("twice", topic, rest="AS SELECT *"))
     granary.source("replay", "twice")
-    assert granary.numbers("twice") == [1] and granary.rejected("twice") == []
+    assert granary.numbers("twice") == [1, 1, 6, 22] and [it["message_id"] for it in granary.rejected("twice")] == ["2-0-2"]
+
+
+def test_a_replay_undoes_no_delete_that_the_shards_have_forgotten(broker, tmp_path):
+    settings = {"cluster.shards": 1, "node.expiry_interval": "200ms", "node.deleted_key_retention": "0s", "node.memtable_bytes": "64KiB",
+                "kafka.connections": write_connections(tmp_path / "connections.toml", prod={"brokers": [broker.address]})}
+    with Cluster(tmp_path, ["dev"]) as cluster:
+        granary = Commands(cluster.start(cluster.authentication | settings))
+        broker.send(topic := broker.create_topic(), events([0], note="new"))
+        granary.define(f"{group('gone')} WITH (offline = false)", source("gone", topic))
+        granary.wait("gone")
+        deletes = [{"feature_group": "gone", "delete": str(key), "event_time": TIME, "hard": True} for key in range(6_000)]
+        granary.run("ingest", lines(tmp_path / "deletes.jsonl", deletes))
+        granary.define(source("gone", topic, rest="AS SELECT *"))
+
+        def is_forgotten():
+            assert granary.source("replay", "gone")["replayed"] == 0
+            return "has forgotten deletes" in str(granary.run("scan", "gone_in_rejected"))
+
+        wait_until(is_forgotten, PATIENCE, "the shard has forgotten the delete")
 
 
 def test_no_older_message_brings_a_purged_record_back(granary, broker, cluster):

@@ -135,7 +135,7 @@ def test_consumers_nodes_and_brokers_fail(story):
     story.producer.check(story.site)
 
 
-def test_a_replay_survives_its_consumer(story):
+def test_a_replay_waits_for_the_backup_and_survives_its_consumer(story):
     producer, granary = story.producer, story.granary
     producer.send(rounds=25)
     granary.wait("payments")
@@ -143,9 +143,15 @@ def test_a_replay_survives_its_consumer(story):
     granary.run("quota", "set", "--principal=source:payments_in", "--writes-per-second=10")
     story.site.call("ReplaySource", name="payments_in")
     wait_until(lambda: story.site.get("payments", CARDS).get("record"), PATIENCE, "the first write of the replay")
-    kill(*story.consumers)
+    kill(story.site.compactor)
     granary.run("quota", "delete", "--principal=source:payments_in")
-    story.consumers[0].start()
+    last = {it["card"]: str(it["n"]) for _, it in sorted(producer.early.items())}
+    served = lambda: {int(it["record"]["card"]): it["record"]["n"] for it in granary.run("scan", "payments")}
+    wait_until(lambda: last.items() <= served().items(), PATIENCE, "the last write of the replay")
+    # A restore could still lose these writes, so their messages must stay.
+    assert len(granary.run("scan", "payments_in_rejected")) == len(producer.early) + len(producer.broken)
+    kill(*story.consumers)
+    start(story.site.compactor, story.consumers[0])
     replay = wait_until(lambda: (it := granary.source("describe", "payments")["replay"])["is_done"] and it, PATIENCE, "the replay")
     assert replay["still_rejected"] == len(producer.broken)
     producer.good, producer.early = producer.good + [*producer.early.values()], {}

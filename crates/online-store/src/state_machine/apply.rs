@@ -197,7 +197,11 @@ impl Apply<'_> {
         let refusal = match () {
             () if self.control.is_read_only || self.control.slots.count() == 0 => wire::source_reply::Status::ReadOnly,
             () if self.control.deleted_groups.contains(command.source) => wire::source_reply::Status::Fenced,
-            () => return self.control.sources.apply(command),
+            () => {
+                let group = command.watch.as_ref().map(|watch| FeatureGroupId(watch.feature_group));
+                let forgotten_stamp = group.map_or(0, |group| self.control.groups.forgotten_stamp(group));
+                return wire::SourceReply { forgotten_stamp, ..self.control.sources.apply(command) };
+            }
         };
         wire::SourceReply { status: refusal.into(), ..Default::default() }
     }

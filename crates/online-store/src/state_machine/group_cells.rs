@@ -154,6 +154,11 @@ impl CellsByGroup {
         group.forgotten_time = group.forgotten_time.max(delete.event_time.seconds());
     }
 
+    /// The last change of a cell that the shard has forgotten; 0 if there is none.
+    pub(crate) fn forgotten_stamp(&self, group: FeatureGroupId) -> u64 {
+        self.0.get(&group.0).map_or(0, |group| group.forgotten_stamp)
+    }
+
     /// The newest event time of the group's forgotten versions.
     pub(crate) fn watermark(&self, group: FeatureGroupId) -> Option<EventTime> {
         watermark_of(self.0.get(&group.0)?)

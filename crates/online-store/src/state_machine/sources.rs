@@ -65,7 +65,7 @@ impl Sources {
             }
         };
         if !is_permitted {
-            return SourceReply { status: Status::Fenced.into(), owner, partitions: Vec::new() };
+            return SourceReply { status: Status::Fenced.into(), owner, ..SourceReply::default() };
         }
         let mut partitions = Vec::new();
         for progress in &command.partitions {
@@ -92,7 +92,7 @@ impl Sources {
                 self.watches.begin(command.source, progress.partition, watch);
             }
         }
-        SourceReply { status: Status::Applied.into(), owner: command.owner, partitions }
+        SourceReply { status: Status::Applied.into(), owner: command.owner, partitions, forgotten_stamp: 0 }
     }
 
     /// Refuses the writes of the present claims of a source. A consumer learns of a purge when it claims its partitions again.
