@@ -93,10 +93,11 @@ impl Rejected {
         Self { reason: reason.message, ..self }
     }
 
-    /// The time from which a write or a purge counts as later than the message, in microseconds since the Unix epoch. The producer's
-    /// time stays if the message is rejected again, and either clock may be ahead.
+    /// The time from which a write counts as later than the message, in microseconds since the Unix epoch. The time of the rejection
+    /// would not do, because a reset or a restore rejects a message again. Without a plausible timestamp, every write counts as later.
     pub(crate) fn time_us(&self) -> i64 {
-        self.message.timestamp_ms.map_or(i64::MAX, |ms| ms.saturating_mul(1_000)).min(self.rejected_at_us)
+        let timestamp_us = self.message.timestamp_ms.map(|ms| ms.saturating_mul(1_000));
+        timestamp_us.filter(|it| *it <= self.rejected_at_us).unwrap_or(0)
     }
 
     /// The length of the key and of the whole value.

@@ -16,7 +16,8 @@ use granary_proto::internal::change_source::Change;
 use granary_proto::internal::{ReplayWatch, SourceOffset};
 use granary_proto::v1::SourceReplay;
 use granary_router::{Consistency, GetCommand, ListCommand, OnlineState, SourceWrite};
-use granary_types::{Error, ErrorKind, FeatureGroup, Version, Write, WriteKind, WriteStamp};
+use granary_types::rejected_messages::REJECTED_AT;
+use granary_types::{Error, ErrorKind, EventTime, FeatureGroup, Version, Write, WriteKind, WriteStamp};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::claim::Claim;
@@ -97,9 +98,10 @@ impl Session<'_> {
 impl Replay<'_> {
     async fn run(&mut self) -> Result<(), Halt> {
         self.result.still_rejected = 0;
-        let all = self.list().await?;
+        let listed = self.list().await?;
+        let (all, ordered) = (Vec::from_iter(listed.iter().map(|(id, _)| *id)), in_order_of_reading(listed));
         self.cluster.wait_for_backup(BACKUP_TIMEOUT).await?;
-        let mut rest = all.chunks(RECORDS_PER_READ).peekable();
+        let mut rest = ordered.chunks(RECORDS_PER_READ).peekable();
         while rest.peek().is_some() {
             let claim = self.claim().await?;
             let (repeated, rejected) = self.find_repeated(self.read_round(&mut rest).await?, &all).await?;
@@ -147,15 +149,15 @@ impl Replay<'_> {
             if state.taken.is_empty() {
                 return Ok(claim);
             }
-            let mut ids = self.list().await?;
+            let mut ids: Vec<_> = self.list().await?.into_iter().map(|(id, _)| id).collect();
             ids.retain(|id| state.has_taken(offset(&claim, *id, Step::ToGroup).offset));
             let written = self.get(&ids).await?;
             self.finish_round(claim, written.into_iter().map(|it| (it, Ok(())))).await?;
         }
     }
 
-    /// The ids of the rejected messages, in the order in which they were read.
-    async fn list(&self) -> Result<Vec<MessageId>, Error> {
+    /// The ids of the rejected messages in ascending order, with the times of their rejections.
+    async fn list(&self) -> Result<Vec<(MessageId, EventTime)>, Error> {
         let (group, mut ids, mut after) = (&self.session.encoder.definitions.rejected_group.name, Vec::new(), None);
         loop {
             let command = ListCommand {
@@ -163,11 +165,15 @@ impl Replay<'_> {
                 after,
                 limit: 1_000,
                 soft_deleted: false,
-                features: None,
+                features: Some(vec![REJECTED_AT.to_owned()]),
                 timeout: None,
             };
             let page = self.session.runner.context.router.list_records(command).await?;
-            ids.extend(page.records.iter().filter_map(|record| MessageId::parse(&record.identifier)));
+            ids.extend(
+                page.records
+                    .iter()
+                    .filter_map(|it| Some((MessageId::parse(&it.identifier)?, it.record.as_ref()?.event_time))),
+            );
             after = page.next;
             if after.is_none() || ids.len() > 2 * MESSAGES_MAX {
                 ids.sort_unstable();
@@ -301,7 +307,8 @@ impl Replay<'_> {
     async fn find_purged(&self, encoded: &[(usize, SourceWrite)], rejected: &[Rejected]) -> Result<Vec<usize>, Halt> {
         let mut purged = Vec::new();
         for (index, write) in encoded {
-            let time_ms = rejected[*index].time_us() / 1_000;
+            let Rejected { rejected_at_us, message, .. } = &rejected[*index];
+            let time_ms = message.timestamp_ms.unwrap_or(i64::MAX).min(rejected_at_us / 1_000);
             purged.extend(self.session.encoder.purges.has_purged(write.write(), time_ms).await?.then_some(index));
         }
         Ok(purged)
@@ -369,6 +376,18 @@ impl Replay<'_> {
     fn group(&self) -> &Arc<FeatureGroup> {
         &self.session.encoder.definitions.group
     }
+}
+
+/// Merges the partitions of each run by the times of the rejections. Each partition keeps its order, whatever the clocks were.
+fn in_order_of_reading(mut listed: Vec<(MessageId, EventTime)>) -> Vec<MessageId> {
+    for index in 1..listed.len() {
+        let ((previous, previous_time), (id, time)) = (listed[index - 1], &mut listed[index]);
+        if (previous.run, previous.partition) == (id.run, id.partition) {
+            *time = previous_time.max(*time);
+        }
+    }
+    listed.sort_by_key(|(id, time)| (id.run, *time));
+    listed.into_iter().map(|(id, _)| id).collect()
 }
 
 /// Whether a forgotten delete of a record may be later than a message at this time, and would be undone by the message's write.

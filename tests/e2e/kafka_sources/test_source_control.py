@@ -215,16 +215,27 @@ def test_a_replay_writes_nothing_while_a_load_runs(granary, broker, cluster, tmp
     assert granary.source("replay", "loading")["replayed"] == 1
 
 
+def test_a_replay_keeps_the_order_of_reading_across_partitions(granary, broker):
+    granary.define(group("crossed"), source("crossed", topic := broker.create_topic(2)))
+    for partition, n in [(1, 0), (0, 5)]:
+        broker.send(topic, events([n], note="new"), partition=partition)
+        granary.wait("crossed")
+    granary.define(source("crossed", topic, rest="AS SELECT *"))
+    assert granary.source("replay", "crossed")["replayed"] == 2
+    assert [it["record"]["n"] for it in granary.run("scan", "crossed")] == ["5"]
+
+
 def test_a_message_that_two_runs_have_rejected_is_replayed_once_and_replaces_no_write_in_between(granary, broker):
     broker.send(topic := broker.create_topic(), [*events([1]), *events([6, 2], note="new")])
+    broker.send(topic, events([7], note="new"), timestamp=int(time.time() + 3_600) * 1_000)
     granary.define(group("twice"), source("twice", topic))
     granary.wait("twice")
     granary.run("put", "twice", "id=2", f"at={TIME}", "n=22")
     granary.source("reset", "twice", "--start=beginning")
-    assert granary.numbers("twice") == [1, 1, 22] and len(granary.rejected("twice")) == 4
+    assert granary.numbers("twice") == [1, 1, 22] and len(granary.rejected("twice")) == 6
     granary.define(source("twice", topic, rest="AS SELECT *"))
     granary.source("replay", "twice")
-    assert granary.numbers("twice") == [1, 1, 6, 22] and [it["message_id"] for it in granary.rejected("twice")] == ["2-0-2"]
+    assert granary.numbers("twice") == [1, 1, 6, 22] and [it["message_id"] for it in granary.rejected("twice")] == ["2-0-2", "2-0-3"]
 
 
 def test_a_replay_undoes_no_delete_that_the_shards_have_forgotten(broker, tmp_path):
