@@ -26,6 +26,7 @@ use crate::history::{self, Rivals};
 use crate::kafka::Message;
 use crate::kafka::partitions::Partitions;
 use crate::mapping::Outcome;
+use crate::purges::Verdict;
 use crate::rejected::{MessageId, Rejected};
 use crate::session::Session;
 
@@ -215,11 +216,7 @@ impl Replay<'_> {
                 Err(reason) => results[index] = Err(reason),
             }
         }
-        match self.find_purged(&encoded, rejected).await {
-            Ok(purged) => encoded.retain(|(index, _)| purged.binary_search(index).is_err()),
-            Err(Halt::Failed(error)) => encoded.drain(..).for_each(|(index, _)| results[index] = Err(error.clone())),
-            Err(halt) => return Err(halt),
-        }
+        let mut encoded = self.skip_purged(encoded, rejected, &mut results).await?;
         if !self.result.overwrites && !encoded.is_empty() {
             let writes: Vec<_> = encoded.iter().map(|(index, it)| (it.write(), rejected[*index].time_us())).collect();
             for ((index, _), result) in encoded.iter().zip(self.check_later_writes(claim, &writes).await?) {
@@ -303,15 +300,37 @@ impl Replay<'_> {
         encoded.await.map_err(|error| Error::new(ErrorKind::Internal, format!("encode the messages: {error}")))?
     }
 
-    /// The indexes of the messages that are older than a purge of their records.
-    async fn find_purged(&self, encoded: &[(usize, SourceWrite)], rejected: &[Rejected]) -> Result<Vec<usize>, Halt> {
-        let mut purged = Vec::new();
+    /// The result of a message that must not be written because of a purge.
+    async fn check_purges(&self, write: &Write, rejected: &Rejected) -> Result<Option<Result<(), Error>>, Halt> {
+        Ok(match self.session.encoder.purges.judge(write, &rejected.message, rejected.rejected_at_us / 1_000).await? {
+            Verdict::Purged => Some(Ok(())),
+            Verdict::InDoubt(reason) if !self.result.overwrites => Some(Err(reason)),
+            Verdict::New | Verdict::InDoubt(_) => None,
+        })
+    }
+
+    /// Returns the writes that no purge forbids, and gives the other messages their results. After a failure of the query service,
+    /// the remaining messages stay rejected.
+    async fn skip_purged(
+        &self,
+        encoded: Vec<(usize, SourceWrite)>,
+        rejected: &[Rejected],
+        results: &mut [Result<(), Error>],
+    ) -> Result<Vec<(usize, SourceWrite)>, Halt> {
+        let (mut kept, mut failure) = (Vec::new(), None);
         for (index, write) in encoded {
-            let Rejected { rejected_at_us, message, .. } = &rejected[*index];
-            let time_ms = message.timestamp_ms.unwrap_or(i64::MAX).min(rejected_at_us / 1_000);
-            purged.extend(self.session.encoder.purges.has_purged(write.write(), time_ms).await?.then_some(index));
+            let checked = match failure.clone() {
+                Some(error) => Ok(Some(Err(error))),
+                None => self.check_purges(write.write(), &rejected[index]).await,
+            };
+            match checked {
+                Ok(None) => kept.push((index, write)),
+                Ok(Some(result)) => results[index] = result,
+                Err(Halt::Failed(error)) => (results[index], failure) = (Err(error.clone()), Some(error)),
+                Err(halt) => return Err(halt),
+            }
         }
-        Ok(purged)
+        Ok(kept)
     }
 
     /// What the table has of the writes that compete with these writes.

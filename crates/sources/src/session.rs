@@ -20,6 +20,7 @@ use crate::encoder::{Definitions, Encoder};
 use crate::halt::Halt;
 use crate::kafka::member::Sample;
 use crate::kafka::partitions::Partitions;
+use crate::purges::Verdict;
 use crate::reader::{BUFFER_BYTES, Piece, Reader, check_last_messages, reject};
 use crate::runner::Runner;
 
@@ -137,12 +138,18 @@ impl<'a> Session<'a> {
         self.claim.advance(piece.first_messages.iter().map(with_fingerprint).collect()).await
     }
 
-    /// Leaves out the messages that are older than a purge of their records.
+    /// Leaves out the messages that are older than a purge of their records, and refuses the messages that may be.
     async fn skip_purged(&self, piece: &mut Piece) -> Result<(), Halt> {
-        let mut is_kept = Vec::with_capacity(piece.writes.len());
-        for (write, message) in piece.writes.iter().zip(&piece.messages) {
-            let time_ms = message.as_ref().and_then(|it| it.timestamp_ms).unwrap_or(i64::MAX);
-            is_kept.push(!self.encoder.purges.has_purged(write.write(), time_ms).await?);
+        // A clock that is behind must not make a new message older than a purge.
+        let now_ms = self.runner.context.runtime.now_millis().max(self.source().purged_at_ms).cast_signed();
+        let mut is_kept = vec![true; piece.writes.len()];
+        for ((write, message), is_kept) in piece.writes.iter_mut().zip(&piece.messages).zip(&mut is_kept) {
+            let Some(message) = message else { continue };
+            match self.encoder.purges.judge(write.write(), message, now_ms).await? {
+                Verdict::New => {}
+                Verdict::Purged => *is_kept = false,
+                Verdict::InDoubt(reason) => write.outcome = Some(Err(reason)),
+            }
         }
         piece.retain(&is_kept);
         Ok(())

@@ -273,6 +273,10 @@ def test_no_older_message_brings_a_purged_record_back(granary, broker, cluster):
     granary.define(source("erased", topic, rest="AS SELECT *").replace("erased_in", "second_in"))
     granary.wait("second")
     assert granary.numbers("erased") == [1, 1, 6, 6, 11, 11, 15, 15]
+    granary.source("delete", "second")
+    broker.send(topic, events([20, 21]), timestamp=int(time.time() + 3_600) * 1_000)
+    assert granary.numbers("erased")[8:] == [21] and granary.source("replay", "erased")["replayed"] == 0
+    assert ["may be older than the purge" in it["reason"] for it in granary.rejected("erased")] == [True]
 
 
 def test_a_lost_list_of_purged_records_stops_the_source_and_a_displaced_list_does_not(granary, broker, cluster):
