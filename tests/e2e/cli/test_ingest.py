@@ -8,7 +8,7 @@ import deltalake
 import pandas
 import pyarrow.parquet
 
-from servers import ROOT, binary, wait_until
+from servers import ROOT, binary, free_ports, wait_until
 
 FRAME = pandas.DataFrame({
     "id": ["a", "b", "c", "d"],
@@ -87,6 +87,8 @@ def test_a_number_of_json_is_no_base64(server, name, tmp_path):
             assert done.returncode == 2 and "takes Base64 in quotes" in done.stderr and "line 1" in done.stderr, done
         assert run(arguments, line(good)).returncode == 0
     assert rows(server, name) == [{"id": 1}] * len(commands)
+    unreachable = [binary(), "ingest", tmp_path / "rows.jsonl", f"--endpoint=http://127.0.0.1:{free_ports(1)}", "--timeout=1s"]
+    assert subprocess.run(unreachable, capture_output=True, timeout=90).returncode == 4
 
 
 def test_an_ingest_that_was_killed_can_be_run_again(server, name, tmp_path):

@@ -5,7 +5,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use anyhow::Context as _;
 use granary_client::Write;
-use granary_types::Error;
+use granary_types::{Error, ErrorKind};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -77,10 +77,11 @@ impl FileReader {
     /// Whether all files were read.
     ///
     /// # Errors
-    /// `Invalid` with the file, and the line or row, at which reading stopped.
+    /// `Invalid` or a temporary error, with the file, and the line or row, at which reading stopped.
     pub(super) fn result(&self) -> Result<(), Error> {
         let result = self.state().result.take().unwrap_or_else(|| Err(Error::invalid("reading stopped unexpectedly")));
-        result.map_err(|error| Error::invalid(format!("{}; the rows before were sent", error.message)))
+        let kind = |error: &Error| if error.kind.is_temporary() { error.kind } else { ErrorKind::Invalid };
+        result.map_err(|error| Error::new(kind(&error), format!("{}; the rows before were sent", error.message)))
     }
 
     fn add_position(&self, index: u64, position: Position) {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use granary_client::{Delete, Put, Write};
 use granary_ingest::{Format, JsonMember, OpenFile, RECORD_BYTES_MAX, check_quoted, parse_json_record};
-use granary_types::{Error, Feature, FeatureGroup, FeatureType};
+use granary_types::{Error, ErrorKind, Feature, FeatureGroup, FeatureType};
 use serde::Deserialize;
 use serde_json::value::RawValue as Json;
 
@@ -58,7 +58,11 @@ pub(super) fn rows(opened: OpenFile, file: usize, describe: Describe) -> Result<
     let mut groups = BytesFeatures { describe, by_group: HashMap::new() };
     Ok(Box::new(lines.map(move |(number, line)| match line.and_then(|line| parse(&line, &mut groups)) {
         Ok(write) => Ok((Position { file, unit: "line", number }, write)),
-        Err(reason) => Err(Error::invalid(format!("line {number}: {reason:#}"))),
+        Err(reason) => {
+            // A group that cannot be described is no mistake of the line.
+            let kind = reason.downcast_ref::<Error>().map_or(ErrorKind::Invalid, |error| error.kind);
+            Err(Error::new(kind, format!("line {number}: {reason:#}")))
+        }
     })))
 }
 
