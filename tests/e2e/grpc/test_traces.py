@@ -186,9 +186,9 @@ def test_queries_and_jobs_have_their_steps_and_nothing_quotes_a_record(cluster, 
 
 def test_a_caller_cannot_flood_the_collector_or_displace_other_callers(cluster, received):
     greedy, unsampled, stranger = Caller(cluster.admin), Caller(cluster.admin, "00"), Caller(Identity())
-    modest = Caller(cluster.add_key("modest"))
+    modest, untraced = Caller(cluster.add_key("modest")), cluster.add_key("untraced")
     with new_router(cluster, cluster.exporting | {"traces.max_requested_per_second": 2, "traces.sample_one_in": 1}) as router:
-        for caller in unsampled, stranger, cluster.add_key("untraced"):
+        for caller in unsampled, stranger, untraced:
             router.client(caller).status("GetRecord", **GET)
         client, began = router.client(greedy), time.monotonic()
         for _ in range(100):

@@ -375,7 +375,7 @@ class Cluster(servers.Cluster):
         link.replace(self.directory / "tls")
 
     def add_key(self, principal, roles=""):
-        """A caller with a new key, which all running processes know."""
+        """A caller with a new key, which all running `processes` know. A process from `add` may learn of the key later."""
         identity = Identity(key=(f"GK{secrets.token_hex(8).upper()}", secrets.token_hex(20)))
         replace(self.keys, f"{self.keys.read_text()}{' '.join(identity.key)} {principal} {roles}\n")
         self.wait_for_key(identity, is_known=True)
