@@ -13,7 +13,7 @@ const ENCODED: [&str; 3] = ["GetRecordResponse", "BatchGetRecordResponse", "Scan
 const RAW: [&str; 2] = ["PutRecordRequest", "BatchWriteRecordRequest"];
 
 /// Messages of `granary.v1` that the command line prints as JSON, field by field.
-const SERIALIZED: [&str; 35] = [
+const SERIALIZED: [&str; 36] = [
     "AcceptDataLossResponse",
     "DefinitionChange",
     "DefinitionPlan",
@@ -43,6 +43,7 @@ const SERIALIZED: [&str; 35] = [
     "SourcePartition",
     "SourceReplay",
     "SourceRun",
+    "TimestampRange",
     "VacuumResponse",
     "ValueChange",
     "VerifyFeatureViewResponse",

@@ -1,10 +1,12 @@
 //! Accessors for the messages about sources.
 
+use std::ops::RangeInclusive;
+
 use granary_types::{Error, EventTime, FeatureGroup, Write};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
 use crate::internal::{PartitionProgress, PartitionState, ReplayWatch};
-use crate::v1::{Source, SourceDefinition, SourceRun, SourceStatus};
+use crate::v1::{Source, SourceDefinition, SourceRun, SourceStatus, TimestampRange};
 
 /// Where a source begins to read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -48,6 +50,41 @@ impl Source {
     /// Whether the source is neither paused nor stopped.
     pub fn is_active(&self) -> bool {
         !self.is_paused && self.stop_reason.is_empty()
+    }
+
+    /// Whether `untrusted_timestamps` covers a timestamp.
+    pub fn distrusts(&self, timestamp_ms: i64) -> bool {
+        self.untrusted_timestamps.iter().any(|it| (it.first_ms..=it.last_ms).contains(&timestamp_ms))
+    }
+}
+
+impl SourceRun {
+    /// The numbers of the runs up to this run in which an offset means the same message as in the run `number`.
+    pub fn runs_of_same_topic(&self, number: u32) -> RangeInclusive<u32> {
+        let (earlier, later) = self.new_topic_runs.split_at(self.new_topic_runs.partition_point(|it| *it <= number));
+        earlier.last().copied().unwrap_or(1)..=later.first().map_or(self.number, |it| it - 1)
+    }
+}
+
+impl TimestampRange {
+    const COUNT_MAX: usize = 64;
+
+    /// Returns at most 64 ascending ranges that cover all given ranges. If there are too many, the smallest gaps are closed.
+    pub fn cover(mut ranges: Vec<Self>) -> Vec<Self> {
+        ranges.sort_unstable_by_key(|it| it.first_ms);
+        ranges.dedup_by(|next, kept| {
+            let overlaps = next.first_ms <= kept.last_ms.saturating_add(1);
+            if overlaps {
+                kept.last_ms = kept.last_ms.max(next.last_ms);
+            }
+            overlaps
+        });
+        while ranges.len() > Self::COUNT_MAX {
+            let gap = |index: &usize| ranges[*index].first_ms.abs_diff(ranges[index - 1].last_ms);
+            let index = (1..ranges.len()).min_by_key(gap).expect("there are many ranges");
+            ranges[index - 1].last_ms = ranges.remove(index).last_ms;
+        }
+        ranges
     }
 }
 
@@ -139,5 +176,19 @@ impl PartitionState {
     /// Adds the offsets that another shard has taken.
     pub fn add_taken(&mut self, other: &Self) {
         other.taken.iter().for_each(|(key, word)| *self.taken.entry(*key).or_default() |= word);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cover_joins_overlapping_ranges_and_closes_the_smallest_gaps() {
+        let range = |first_ms, last_ms| TimestampRange { first_ms, last_ms };
+        let joined = TimestampRange::cover(vec![range(12, i64::MAX), range(1, 8), range(2, 3), range(9, 10)]);
+        assert_eq!(joined, [range(1, 10), range(12, i64::MAX)]);
+        let bounded = TimestampRange::cover((1..=66).rev().map(|it| range(it * it + it, it * it + it)).collect());
+        assert_eq!((bounded.len(), &bounded[..2]), (64, &[range(2, 12), range(20, 20)][..]));
     }
 }

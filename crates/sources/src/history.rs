@@ -3,6 +3,8 @@
 //! Between two writes with the same record and event time the later write wins, and in a group without event times every later
 //! write wins. The online store only knows the newest event of a record, so only the table can answer.
 
+use std::ops::RangeInclusive;
+
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::Int64Type;
 use arrow::ipc::reader::StreamReader;
@@ -14,6 +16,15 @@ use granary_types::{Error, ErrorKind, FeatureGroup, FeatureType, Write};
 
 const FLUSH_TIMEOUT_MS: u32 = 60_000;
 
+/// The write of a rejected message.
+pub(crate) struct Candidate<'a> {
+    pub(crate) write: &'a Write,
+    /// Other writes are later if they came after this time, in microseconds since the Unix epoch.
+    pub(crate) time_us: i64,
+    /// The runs whose offsets can be compared with the offset of the message.
+    pub(crate) runs: RangeInclusive<u32>,
+}
+
 /// What the table has of the writes that compete with the write of a rejected message.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Rivals {
@@ -21,6 +32,8 @@ pub(crate) struct Rivals {
     pub(crate) last_stamp_us: i64,
     /// Whether a rival came after the message: by its offset if it is from the same partition, and otherwise by its stamp.
     pub(crate) is_any_later: bool,
+    /// Whether a later run has written the message itself.
+    pub(crate) has_message: bool,
 }
 
 /// A load has the write stamps of its beginning, and the table has its rows only at its end.
@@ -47,11 +60,11 @@ pub(crate) async fn wait_for_table(service: &Channel, group: &FeatureGroup) -> R
     }
 }
 
-/// The rivals of each write. A write comes with the time of its message, in microseconds since the Unix epoch.
+/// The rivals of each write.
 pub(crate) async fn rivals(
     service: &Channel,
     group: &FeatureGroup,
-    writes: &[(&Write, i64)],
+    writes: &[Candidate<'_>],
 ) -> Result<Vec<Rivals>, Error> {
     let mut rivals = vec![Rivals::default(); writes.len()];
     let response = QueryClient::new(service.clone()).sql(SqlRequest { sql: query(group, writes) }).await;
@@ -59,19 +72,22 @@ pub(crate) async fn rivals(
     while let Some(message) = messages.message().await.map_err(|status| failure(status.message()))? {
         for batch in StreamReader::try_new(&message.ipc[..], None).map_err(failure)? {
             let batch: RecordBatch = batch.map_err(failure)?;
-            let [indexes, stamps, later] = [0, 1, 2].map(|it| batch.column(it).as_primitive::<Int64Type>());
+            let [indexes, stamps, later, own] = [0, 1, 2, 3].map(|it| batch.column(it).as_primitive::<Int64Type>());
             for row in 0..batch.num_rows() {
-                rivals[indexes.value(row) as usize] =
-                    Rivals { last_stamp_us: stamps.value(row) / 1_000, is_any_later: later.value(row) > 0 };
+                rivals[indexes.value(row) as usize] = Rivals {
+                    last_stamp_us: stamps.value(row) / 1_000,
+                    is_any_later: later.value(row) > 0,
+                    has_message: own.value(row) > 0,
+                };
             }
         }
     }
     Ok(rivals)
 }
 
-/// A write id has 8 digits for the source, 4 for the run, 4 for the partition and 16 for the offset. A higher offset in another run
-/// proves nothing, because the topic may have been created again.
-fn query(group: &FeatureGroup, writes: &[(&Write, i64)]) -> String {
+/// A write id has 8 digits for the source, 4 for the run, 4 for the partition and 16 for the offset. In a topic that may have been created
+/// again since, a higher offset proves nothing.
+fn query(group: &FeatureGroup, writes: &[Candidate<'_>]) -> String {
     let identifier = group.record_identifier_feature();
     let key = |write: &Write| {
         let text = format!("'{}'", write.record.text().replace('\'', "''"));
@@ -81,13 +97,14 @@ fn query(group: &FeatureGroup, writes: &[(&Write, i64)]) -> String {
             _ => text,
         }
     };
-    let row = |(index, (write, time_us)): (usize, &(&Write, i64))| {
+    let row = |(index, Candidate { write, time_us, runs }): (usize, &Candidate<'_>)| {
         let (micros, nanos) = (write.event_time.micros(), write.event_time.subsec_nanos() % 1_000);
-        format!("({index}, {}, {micros}, {nanos}, '{:032x}', {time_us})", key(write), write.id.0)
+        let runs = format!("'{:04x}', '{:04x}'", *runs.start() as u16, *runs.end() as u16);
+        format!("({index}, {}, {micros}, {nanos}, '{:032x}', {time_us}, {runs})", key(write), write.id.0)
     };
     let rows = Vec::from_iter(writes.iter().enumerate().map(row)).join(", ");
-    let keys = Vec::from_iter(writes.iter().map(|(write, _)| key(write))).join(", ");
-    let competes = match writes.iter().map(|(write, _)| write.event_time.micros()).min() {
+    let keys = Vec::from_iter(writes.iter().map(|it| key(it.write))).join(", ");
+    let competes = match writes.iter().map(|it| it.write.event_time.micros()).min() {
         Some(first) if !group.uses_write_time => format!(
             "h.granary_event_time >= to_timestamp_micros({first}) AND h.granary_event_time >= to_timestamp_micros(m.micros)
              AND (h.granary_operation = 'reset'
@@ -95,14 +112,19 @@ fn query(group: &FeatureGroup, writes: &[(&Write, i64)]) -> String {
         ),
         _ => "true".to_owned(),
     };
+    let of_partition =
+        "left(h.granary_write_id, 8) = left(m.id, 8) AND substr(h.granary_write_id, 13, 4) = substr(m.id, 13, 4)";
+    let of_topic = "substr(h.granary_write_id, 9, 4) BETWEEN m.first_run AND m.last_run";
+    let (offset, own_offset) = ("right(h.granary_write_id, 16)", "right(m.id, 16)");
     format!(
-        r#"SELECT m.number, max(h.granary_write_stamp), count(*) FILTER (WHERE
-             CASE WHEN left(h.granary_write_id, 16) = left(m.id, 16) THEN h.granary_write_id > m.id
-                  WHEN h.granary_write_id < m.id AND left(h.granary_write_id, 8) = left(m.id, 8)
-                       AND substr(h.granary_write_id, 13, 4) = substr(m.id, 13, 4)
-                       AND right(h.granary_write_id, 16) < right(m.id, 16) THEN false
-                  ELSE h.granary_write_stamp / 1000 > m.time_us END)
-           FROM "{}" h JOIN (VALUES {rows}) m (number, record, micros, nanos, id, time_us) ON h."{name}" = m.record
+        r#"SELECT m.number, max(h.granary_write_stamp),
+             count(*) FILTER (WHERE
+               CASE WHEN {of_partition} AND {of_topic} THEN {offset} > {own_offset}
+                    WHEN {of_partition} AND h.granary_write_id < m.id AND {offset} < {own_offset} THEN false
+                    ELSE h.granary_write_stamp / 1000 > m.time_us END) AS later,
+             count(*) FILTER (WHERE {of_partition} AND {of_topic} AND h.granary_write_id > m.id AND {offset} = {own_offset}) AS own
+           FROM "{}" h JOIN (VALUES {rows}) m (number, record, micros, nanos, id, time_us, first_run, last_run)
+             ON h."{name}" = m.record
            WHERE h."{name}" IN ({keys}) AND h.granary_operation IN ('put', 'delete', 'reset') AND {competes}
            GROUP BY m.number"#,
         group.name,

@@ -7,12 +7,15 @@
 //! * `consumer` starts a `runner` for each source, whose `supervisor` runs one `session` after the other.
 //! * A session makes a `claim` in all shards, and then writes what the `reader` reads. `lag` measures how far it is behind.
 //! * `format` turns messages into JSON, `mapping` turns JSON into the values of features, and `encoder` into writes.
-//! * `rejected` has the records of the messages that do not fit, and `replay` tries these messages again, unless
-//!   `history` knows a later write. `purges` recognises the messages of purged records.
+//! * `start` finds the offsets at which a run begins.
+//! * `rejected` has the records of the messages that do not fit, `rejected_group` reads these records, and `replay` tries their
+//!   messages again, unless `history` knows a later write.
+//! * `purges` recognises the messages of purged records, and `dating` says when a message was produced.
 
 mod claim;
 mod consumer;
 mod context;
+mod dating;
 mod encoder;
 mod format;
 mod halt;
@@ -24,9 +27,11 @@ mod metrics;
 mod purges;
 mod reader;
 mod rejected;
+mod rejected_group;
 mod replay;
 mod runner;
 mod session;
+mod start;
 mod supervisor;
 
 pub use consumer::Consumer;

@@ -12,14 +12,12 @@ use granary_types::{Error, ErrorKind, Write};
 use tokio::sync::OnceCell;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::dating::Dating;
 use crate::halt::Halt;
-use crate::kafka::Message;
 
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
-/// A timestamp that is further ahead of the consumer's clock does not say when its message was produced.
-const CLOCK_SKEW_MS: i64 = 10_000;
-const IN_DOUBT: &str = "the record was purged, and the message may be older than the purge, because its timestamp is missing or in \
-                        the future: purge the message, or replay with --overwrite";
+const IN_DOUBT: &str = "the record was purged, and the message may be older than the purge, because its timestamp is missing, or \
+                        is not trusted since a producer's clock was ahead: purge the message, or replay with --overwrite";
 
 pub(crate) enum Verdict {
     /// The record was not purged after the message.
@@ -51,16 +49,14 @@ impl Purges {
         Self { query_service, group, source, lists: OnceCell::new() }
     }
 
-    /// Compares a message, which was read at `read_ms`, with the purges of its record.
+    /// Compares a message with the purges of its record.
     ///
     /// # Errors
     /// `Failed` if the query service fails; `LostPurge` if the answer may be in a lost list.
-    pub(crate) async fn judge(&self, write: &Write, message: &Message, read_ms: i64) -> Result<Verdict, Halt> {
-        let is_dated = message.timestamp_ms.is_some_and(|it| it <= read_ms + CLOCK_SKEW_MS);
-        let latest_ms = message.timestamp_ms.unwrap_or(i64::MAX).min(read_ms);
-        Ok(if self.has_purged(write, latest_ms).await? {
+    pub(crate) async fn judge(&self, write: &Write, message: Dating) -> Result<Verdict, Halt> {
+        Ok(if self.has_purged(write, message.latest_ms).await? {
             Verdict::Purged
-        } else if !is_dated && self.has_purged(write, 0).await? {
+        } else if message.trusted_ms.is_none() && self.has_purged(write, 0).await? {
             Verdict::InDoubt(Error::invalid(IN_DOUBT))
         } else {
             Verdict::New

@@ -11,6 +11,7 @@ use granary_types::{Error, ErrorKind, WriteKind};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::claim::Claim;
+use crate::dating::is_in_future;
 use crate::encoder::Encoder;
 use crate::halt::Halt;
 use crate::kafka::partitions::Partitions;
@@ -39,6 +40,8 @@ pub(crate) struct Piece {
     pub(crate) progress: BTreeMap<u32, (PartitionProgress, Option<i64>)>,
     /// The first message of each partition whose progress has no fingerprint yet.
     pub(crate) first_messages: BTreeMap<u32, MessageFingerprint>,
+    /// Also those of skipped messages, in milliseconds since the Unix epoch.
+    pub(crate) future_timestamps: Vec<i64>,
     permits: Vec<OwnedSemaphorePermit>,
 }
 
@@ -49,6 +52,7 @@ impl Piece {
         self.skipped += later.skipped;
         self.progress.append(&mut later.progress);
         self.first_messages.append(&mut later.first_messages);
+        self.future_timestamps.append(&mut later.future_timestamps);
         self.permits.append(&mut later.permits);
     }
 
@@ -119,6 +123,9 @@ impl Reader {
                 && !self.claim.partitions[&it.partition].has_taken(it.offset)
         });
         self.progress.extend(piece.progress.iter().map(|(partition, (progress, _))| (*partition, *progress)));
+        let (timestamps, now_ms) =
+            (messages.iter().filter_map(|it| it.timestamp_ms), self.runtime.now_millis().cast_signed());
+        piece.future_timestamps.extend(timestamps.filter(|it| is_in_future(*it, now_ms)));
         self.encode(messages, &mut piece)?;
         Ok(piece)
     }

@@ -14,8 +14,8 @@ const KEY_BYTES_MAX: usize = 16 << 10;
 const VALUE_BYTES_MAX: usize = 224 << 10;
 const REASON_CHARS_MAX: usize = 1_000;
 
-/// Identifies a message of a source. The order is that of reading, within a partition.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+/// Identifies a message in one run of a source.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct MessageId {
     pub(crate) run: u32,
     pub(crate) partition: u32,
@@ -93,13 +93,6 @@ impl Rejected {
         Self { reason: reason.message, ..self }
     }
 
-    /// The time from which a write counts as later than the message, in microseconds since the Unix epoch. The time of the rejection
-    /// would not do, because a reset or a restore rejects a message again. Without a plausible timestamp, every write counts as later.
-    pub(crate) fn time_us(&self) -> i64 {
-        let timestamp_us = self.message.timestamp_ms.map(|ms| ms.saturating_mul(1_000));
-        timestamp_us.filter(|it| *it <= self.rejected_at_us).unwrap_or(0)
-    }
-
     /// The length of the key and of the whole value.
     pub(crate) fn bytes(&self) -> usize {
         self.message.key.as_ref().map_or(0, Vec::len) + self.value_bytes.unwrap_or(0)
@@ -113,12 +106,12 @@ impl Rejected {
 
     /// Whether this is the record of a message from Kafka.
     pub(crate) fn is_of(&self, message: &Message) -> bool {
-        self.has_message_of(&Self::new(self.id, message, &Error::invalid(""), 0))
+        self.identity() == Self::new(self.id, message, &Error::invalid(""), 0).identity()
     }
 
-    pub(crate) fn has_message_of(&self, other: &Self) -> bool {
-        let identity = |it: &Self| (it.message.partition, it.message.offset, it.message.hash(), it.value_bytes);
-        identity(self) == identity(other)
+    /// Is equal for the records that several runs have made of one message.
+    pub(crate) fn identity(&self) -> (u32, u64, u64, Option<usize>) {
+        (self.message.partition, self.message.offset, self.message.hash(), self.value_bytes)
     }
 
     pub(crate) fn key_values(&self) -> Vec<(&'static str, RawValue)> {

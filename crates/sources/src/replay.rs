@@ -1,7 +1,7 @@
 //! Replays: the consumer of partition 0 tries the rejected messages again.
 //!
 //! A message is written to its group in one shard, and deleted from the rejected messages in another. Both are writes of a
-//! partition that no topic has, whose offsets are hashes of the messages' ids. So after a crash between the two writes, the
+//! partition that no topic has, whose offsets are hashes of the messages. So after a crash between the two writes, the
 //! next claim says which messages only lack their delete. A restore may lose the last writes of any shard, so each step waits until
 //! the backup has the step before.
 
@@ -10,39 +10,38 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::try_join_all;
 use granary_backup::ClusterClient;
 use granary_proto::internal::change_source::Change;
 use granary_proto::internal::{ReplayWatch, SourceOffset};
-use granary_proto::v1::SourceReplay;
-use granary_router::{Consistency, GetCommand, ListCommand, OnlineState, SourceWrite};
-use granary_types::rejected_messages::REJECTED_AT;
-use granary_types::{Error, ErrorKind, EventTime, FeatureGroup, Version, Write, WriteKind, WriteStamp};
+use granary_proto::v1::{Source, SourceReplay};
+use granary_router::{OnlineState, SourceWrite};
+use granary_types::{Error, ErrorKind, FeatureGroup, Version, Write, WriteKind, WriteStamp};
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::claim::Claim;
+use crate::dating::Dating;
 use crate::halt::Halt;
-use crate::history::{self, Rivals};
+use crate::history::{self, Candidate, Rivals};
 use crate::kafka::Message;
 use crate::kafka::partitions::Partitions;
 use crate::mapping::Outcome;
 use crate::purges::Verdict;
 use crate::rejected::{MessageId, Rejected};
+use crate::rejected_group::{Copies, Place, RECORDS_PER_READ, RejectedGroup};
 use crate::session::Session;
 
 const PARTITION: u32 = u32::MAX;
 /// Each round makes the compactor commit to the table, so rounds are large.
 const ROUND_MESSAGES: usize = 4_096;
 const ROUND_BYTES: usize = 8 << 20;
-const RECORDS_PER_READ: usize = 128;
-/// One replay takes at most so many messages.
-const MESSAGES_MAX: usize = 1_000_000;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(60);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
 const OVERTAKEN: &str = "the message might replace a write or a load that came during the replay: replay again";
-const WOULD_REPLACE: &str = "the message would replace a later write of its record, which after a reset may be the message \
-                             itself: delete the message, or replay with --overwrite";
+const WOULD_REPLACE: &str = "the message would replace a write of its record that is later, or may be later: delete the message, or \
+                             replay with --overwrite";
+const READ_AGAIN: &str = "the source was reset to before the message, and reads the message itself: let the source catch up and \
+                          replay again, or delete the message";
 const MAY_UNDO: &str = "the online store has forgotten deletes that came after the message, and no history says whether the \
                         record was among them: delete the message, or replay with --overwrite";
 
@@ -51,6 +50,18 @@ const MAY_UNDO: &str = "the online store has forgotten deletes that came after t
 enum Step {
     ToGroup = 0,
     ToRejected = 1,
+}
+
+/// The result of a message that must not be written: `Ok` if the message is done, and otherwise why it stays rejected.
+type Decision = Option<Result<(), Error>>;
+
+/// The messages of one claim.
+struct Round<'a> {
+    messages: &'a [Copies],
+    /// With the indexes of their messages.
+    writes: Vec<(usize, SourceWrite)>,
+    /// One for each message.
+    results: Vec<Result<(), Error>>,
 }
 
 struct Replay<'a> {
@@ -96,140 +107,71 @@ impl Session<'_> {
     }
 }
 
-impl Replay<'_> {
+impl<'a> Replay<'a> {
     async fn run(&mut self) -> Result<(), Halt> {
         self.result.still_rejected = 0;
-        let listed = self.list().await?;
-        let (all, ordered) = (Vec::from_iter(listed.iter().map(|(id, _)| *id)), in_order_of_reading(listed));
+        let places = self.rejected_group().list().await?;
         self.cluster.wait_for_backup(BACKUP_TIMEOUT).await?;
-        let mut rest = ordered.chunks(RECORDS_PER_READ).peekable();
+        let mut rest = places.chunks(RECORDS_PER_READ).peekable();
         while rest.peek().is_some() {
             let claim = self.claim().await?;
-            let (repeated, rejected) = self.find_repeated(self.read_round(&mut rest).await?, &all).await?;
-            let outcomes = self.write_to_group(&claim, &rejected).await?;
-            let repeated = repeated.into_iter().map(|it| (it, Ok(())));
-            self.finish_round(claim, repeated.chain(rejected.into_iter().zip(outcomes))).await?;
+            let messages = self.read_round(&mut rest).await?;
+            let results = self.write_to_group(&claim, &messages).await?;
+            self.finish_round(claim, messages.into_iter().zip(results)).await?;
         }
         Ok(())
     }
 
-    async fn read_round(&self, rest: &mut impl Iterator<Item = &[MessageId]>) -> Result<Vec<Rejected>, Error> {
+    async fn read_round(&self, rest: &mut impl Iterator<Item = &[Place]>) -> Result<Vec<Copies>, Error> {
         let (mut round, mut bytes) = (Vec::new(), 0);
         while round.len() < ROUND_MESSAGES
             && bytes < ROUND_BYTES
-            && let Some(ids) = rest.next()
+            && let Some(places) = rest.next()
         {
-            let read = self.get(ids).await?;
-            bytes += read.iter().map(Rejected::bytes).sum::<usize>();
+            let read = self.rejected_group().read(places).await?;
+            bytes += read.iter().flat_map(|it| &it.0).map(Rejected::bytes).sum::<usize>();
             round.extend(read);
         }
         Ok(round)
     }
 
-    /// Separates the messages that a later run has rejected again, and that must therefore not be written for their own run.
-    async fn find_repeated(
-        &self,
-        rejected: Vec<Rejected>,
-        all: &[MessageId],
-    ) -> Result<(Vec<Rejected>, Vec<Rejected>), Error> {
-        let last_run = all.last().map_or(0, |id| id.run);
-        let next_copy = |it: &Rejected| {
-            (it.id.run + 1..=last_run).map(|run| MessageId { run, ..it.id }).find(|id| all.binary_search(id).is_ok())
-        };
-        let copies = self.get(&Vec::from_iter(rejected.iter().filter_map(next_copy))).await?;
-        Ok(rejected
-            .into_iter()
-            .partition(|it| copies.iter().any(|copy| copy.id.run > it.id.run && copy.has_message_of(it))))
-    }
-
     /// Returns a claim without taken offsets, after it has completed the round of an earlier claim.
     async fn claim(&mut self) -> Result<Claim, Error> {
         loop {
-            let claim = self.session.runner.claim(&self.session.encoder.definitions.source, 0, &[PARTITION]).await?;
+            let claim = self.session.runner.claim(self.source(), 0, &[PARTITION]).await?;
             let state = &claim.partitions[&PARTITION];
             if state.taken.is_empty() {
                 return Ok(claim);
             }
-            let mut ids: Vec<_> = self.list().await?.into_iter().map(|(id, _)| id).collect();
-            ids.retain(|id| state.has_taken(offset(&claim, *id, Step::ToGroup).offset));
-            let written = self.get(&ids).await?;
+            let mut written = Vec::new();
+            for places in self.rejected_group().list().await?.chunks(RECORDS_PER_READ) {
+                let messages = self.rejected_group().read(places).await?.into_iter();
+                written.extend(messages.filter(|it| state.has_taken(self.offset_in_group(&claim, it).offset)));
+            }
             self.finish_round(claim, written.into_iter().map(|it| (it, Ok(())))).await?;
         }
     }
 
-    /// The ids of the rejected messages in ascending order, with the times of their rejections.
-    async fn list(&self) -> Result<Vec<(MessageId, EventTime)>, Error> {
-        let (group, mut ids, mut after) = (&self.session.encoder.definitions.rejected_group.name, Vec::new(), None);
-        loop {
-            let command = ListCommand {
-                group: group.clone(),
-                after,
-                limit: 1_000,
-                soft_deleted: false,
-                features: Some(vec![REJECTED_AT.to_owned()]),
-                timeout: None,
-            };
-            let page = self.session.runner.context.router.list_records(command).await?;
-            ids.extend(
-                page.records
-                    .iter()
-                    .filter_map(|it| Some((MessageId::parse(&it.identifier)?, it.record.as_ref()?.event_time))),
-            );
-            after = page.next;
-            if after.is_none() || ids.len() > 2 * MESSAGES_MAX {
-                ids.sort_unstable();
-                ids.truncate(MESSAGES_MAX);
-            }
-            if after.is_none() {
-                return Ok(ids);
-            }
-        }
-    }
-
-    /// Leaves out the messages that are no longer rejected.
-    async fn get(&self, ids: &[MessageId]) -> Result<Vec<Rejected>, Error> {
-        let (router, group) =
-            (&self.session.runner.context.router, &self.session.encoder.definitions.rejected_group.name);
-        let get = |id: &MessageId| {
-            let (group, identifier) = (group.clone(), id.to_string());
-            router.get(GetCommand {
-                group,
-                identifier,
-                features: Vec::new(),
-                consistency: Consistency::Linearizable,
-                timeout: None,
-            })
-        };
-        let mut records = Vec::with_capacity(ids.len());
-        for ids in ids.chunks(RECORDS_PER_READ) {
-            records.extend(try_join_all(ids.iter().map(get).collect::<Vec<_>>()).await?);
-        }
-        ids.iter().zip(records).filter_map(|(id, record)| Some(Rejected::of_record(*id, &record?))).collect()
-    }
-
     /// Returns for each message why it stays rejected.
-    async fn write_to_group(&mut self, claim: &Claim, rejected: &[Rejected]) -> Result<Vec<Result<(), Error>>, Halt> {
-        let (mut encoded, mut results) = (Vec::new(), vec![Ok(()); rejected.len()]);
-        for (index, outcome) in self.encode(claim, rejected).await?.into_iter().enumerate() {
+    async fn write_to_group(&mut self, claim: &Claim, messages: &[Copies]) -> Result<Vec<Result<(), Error>>, Halt> {
+        let mut round = Round { messages, writes: Vec::new(), results: vec![Ok(()); messages.len()] };
+        for (index, outcome) in self.encode(claim, messages).await?.into_iter().enumerate() {
             match outcome {
-                Ok(write) => encoded.extend(write.map(|write| (index, write))),
-                Err(reason) => results[index] = Err(reason),
+                Ok(write) => round.writes.extend(write.map(|write| (index, write))),
+                Err(reason) => round.results[index] = Err(reason),
             }
         }
-        let mut encoded = self.skip_purged(encoded, rejected, &mut results).await?;
-        if !self.result.overwrites && !encoded.is_empty() {
-            let writes: Vec<_> = encoded.iter().map(|(index, it)| (it.write(), rejected[*index].time_us())).collect();
-            for ((index, _), result) in encoded.iter().zip(self.check_later_writes(claim, &writes).await?) {
-                results[*index] = result;
-            }
-            encoded.retain(|(index, _)| results[*index].is_ok());
+        round.decide(self.check_purges(&round).await?);
+        round.decide(self.check_later_runs(&round).await);
+        if !self.result.overwrites && !round.writes.is_empty() {
+            round.decide(self.check_later_writes(claim, &self.candidates(&round)).await?);
         }
-        let (indexes, mut writes): (Vec<_>, Vec<_>) = encoded.into_iter().unzip();
+        let (indexes, mut writes): (Vec<_>, Vec<_>) = round.writes.into_iter().unzip();
         self.session.write(&mut writes).await?;
         for (index, write) in indexes.into_iter().zip(writes) {
-            results[index] = self.result_of(write);
+            round.results[index] = self.result_of(write);
         }
-        Ok(results)
+        Ok(round.results)
     }
 
     fn result_of(&mut self, mut write: SourceWrite) -> Result<(), Error> {
@@ -239,59 +181,83 @@ impl Replay<'_> {
         Ok(())
     }
 
-    /// Returns for each write whether it may be sent. A write comes with the time of its message. The stores have the writes
-    /// from before the watch, and the shards refuse to replace the writes after that.
-    async fn check_later_writes(
-        &mut self,
-        claim: &Claim,
-        writes: &[(&Write, i64)],
-    ) -> Result<Vec<Result<(), Error>>, Error> {
-        let watch = ReplayWatch::of(self.group(), writes.iter().map(|(write, _)| *write));
+    /// A candidate for each write of a round.
+    fn candidates<'r>(&self, round: &'r Round<'_>) -> Vec<Candidate<'r>> {
+        let source = self.session.current_source();
+        let candidate = |(write, message): (&'r Write, &Copies)| Candidate {
+            write,
+            time_us: dating(message, &source).earliest_us(),
+            runs: self.source().run().runs_of_same_topic(message.last().id.run),
+        };
+        round.pending().map(candidate).collect()
+    }
+
+    /// Leaves a message to a later run that has written it, or that will still read it.
+    async fn check_later_runs(&mut self, round: &Round<'_>) -> Vec<Decision> {
+        let ids = Vec::from_iter(round.pending().map(|(_, message)| message.last().id));
+        let candidates = self.candidates(round).into_iter().enumerate();
+        let (indexes, earlier): (Vec<_>, Vec<_>) =
+            candidates.filter(|(index, it)| ids[*index].run < *it.runs.end()).unzip();
+        let (rivals, run) = (self.rivals(&earlier).await, self.source().run());
+        let mut decisions = vec![None; ids.len()];
+        for (number, (index, candidate)) in indexes.into_iter().zip(earlier).enumerate() {
+            let start = run.start_offsets.get(ids[index].partition as usize).copied().unwrap_or(0);
+            let is_read_again = candidate.runs.contains(&run.number) && ids[index].offset >= start;
+            decisions[index] = match &rivals {
+                Err(error) => Some(Err(error.clone())),
+                Ok(rivals) if rivals[number].has_message => Some(Ok(())),
+                Ok(_) => is_read_again.then(|| Err(Error::invalid(READ_AGAIN))),
+            };
+        }
+        decisions
+    }
+
+    /// The stores have the writes from before the watch, and the shards refuse to replace the writes after that.
+    async fn check_later_writes(&mut self, claim: &Claim, writes: &[Candidate<'_>]) -> Result<Vec<Decision>, Error> {
+        let watch = ReplayWatch::of(self.group(), writes.iter().map(|it| it.write));
         claim.watch(watch.clone()).await?;
         let rivals = match self.rivals(writes).await {
             Ok(rivals) => rivals,
-            Err(error) => return Ok(vec![Err(error); writes.len()]),
+            Err(error) => return Ok(vec![Some(Err(error)); writes.len()]),
         };
         let states = self.online_states(writes).await?;
         // After the reads, so that nothing is forgotten in between. A history has the deletes that the shards have forgotten.
         let forgotten = if self.group().offline.is_none() { claim.watch(watch).await? } else { WriteStamp(0) };
-        let check = |((&(write, time_us), rivals), state): ((&(&Write, i64), Rivals), OnlineState)| {
-            if rivals.is_any_later || self.replaces(write, &state, rivals.last_stamp_us.max(time_us)) {
-                Err(Error::invalid(WOULD_REPLACE))
-            } else if may_undo_delete((write, time_us), &state, forgotten) {
-                Err(Error::invalid(MAY_UNDO))
+        let check = |((it, rivals), state): ((&Candidate<'_>, Rivals), OnlineState)| {
+            if rivals.is_any_later || self.replaces(it.write, &state, rivals.last_stamp_us.max(it.time_us)) {
+                Some(Err(Error::invalid(WOULD_REPLACE)))
             } else {
-                Ok(())
+                may_undo_delete(it, &state, forgotten).then(|| Err(Error::invalid(MAY_UNDO)))
             }
         };
         Ok(writes.iter().zip(rivals).zip(states).map(check).collect())
     }
 
-    async fn online_states(&self, writes: &[(&Write, i64)]) -> Result<Vec<OnlineState>, Error> {
+    async fn online_states(&self, writes: &[Candidate<'_>]) -> Result<Vec<OnlineState>, Error> {
         if self.group().online.is_none() {
             return Ok(vec![OnlineState::default(); writes.len()]);
         }
         let mut states = Vec::with_capacity(writes.len());
         for writes in writes.chunks(RECORDS_PER_READ) {
-            let records: Vec<_> = writes.iter().map(|(write, _)| write.record.text()).collect();
+            let records: Vec<_> = writes.iter().map(|it| it.write.record.text()).collect();
             states.extend(self.session.runner.context.router.online_states(self.group(), &records).await?);
         }
         Ok(states)
     }
 
-    async fn encode(&self, claim: &Claim, rejected: &[Rejected]) -> Result<Vec<Outcome<SourceWrite>>, Error> {
-        let (runner, encoder, rejected) = (self.session.runner, Arc::clone(&self.session.encoder), rejected.to_vec());
-        let places: Vec<_> = rejected.iter().map(|it| (it.id, offset(claim, it.id, Step::ToGroup))).collect();
+    async fn encode(&self, claim: &Claim, messages: &[Copies]) -> Result<Vec<Outcome<SourceWrite>>, Error> {
+        let (runner, encoder) = (self.session.runner, Arc::clone(&self.session.encoder));
+        let rejected = Vec::from_iter(messages.iter().map(|it| (it.last().clone(), self.offset_in_group(claim, it))));
         let (connection, group) = (runner.connection.clone(), runner.group.clone());
         let encoded = runner.context.runtime.blocking(move || {
             let topic = &encoder.definitions.source.definition().topic;
             let mut outcomes = Vec::new();
             // One by one, because a message from Kafka may be large.
-            for (rejected, place) in rejected.iter().zip(places) {
+            for (rejected, offset) in &rejected {
                 let open =
                     || Partitions::open(&connection, &group, topic, [(rejected.id.partition, rejected.id.offset)]);
                 match whole_message(rejected, open) {
-                    Ok(message) => outcomes.extend(encoder.encode(&[message], |_| place)?),
+                    Ok(message) => outcomes.extend(encoder.encode(&[message], |_| (rejected.id, *offset))?),
                     Err(reason) => outcomes.push(Err(reason)),
                 }
             }
@@ -300,43 +266,28 @@ impl Replay<'_> {
         encoded.await.map_err(|error| Error::new(ErrorKind::Internal, format!("encode the messages: {error}")))?
     }
 
-    /// The result of a message that must not be written because of a purge.
-    async fn check_purges(&self, write: &Write, rejected: &Rejected) -> Result<Option<Result<(), Error>>, Halt> {
-        Ok(match self.session.encoder.purges.judge(write, &rejected.message, rejected.rejected_at_us / 1_000).await? {
-            Verdict::Purged => Some(Ok(())),
-            Verdict::InDoubt(reason) if !self.result.overwrites => Some(Err(reason)),
-            Verdict::New | Verdict::InDoubt(_) => None,
-        })
-    }
-
-    /// Returns the writes that no purge forbids, and gives the other messages their results. After a failure of the query service,
-    /// the remaining messages stay rejected.
-    async fn skip_purged(
-        &self,
-        encoded: Vec<(usize, SourceWrite)>,
-        rejected: &[Rejected],
-        results: &mut [Result<(), Error>],
-    ) -> Result<Vec<(usize, SourceWrite)>, Halt> {
-        let (mut kept, mut failure) = (Vec::new(), None);
-        for (index, write) in encoded {
-            let checked = match failure.clone() {
-                Some(error) => Ok(Some(Err(error))),
-                None => self.check_purges(write.write(), &rejected[index]).await,
-            };
-            match checked {
-                Ok(None) => kept.push((index, write)),
-                Ok(Some(result)) => results[index] = result,
-                Err(Halt::Failed(error)) => (results[index], failure) = (Err(error.clone()), Some(error)),
+    /// After a failure of the query service, the remaining messages stay rejected.
+    async fn check_purges(&self, round: &Round<'_>) -> Result<Vec<Decision>, Halt> {
+        let (source, mut decisions) = (self.session.current_source(), Vec::new());
+        for (write, message) in round.pending() {
+            match self.session.encoder.purges.judge(write, dating(message, &source)).await {
+                Ok(Verdict::Purged) => decisions.push(Some(Ok(()))),
+                Ok(Verdict::InDoubt(reason)) if !self.result.overwrites => decisions.push(Some(Err(reason))),
+                Ok(Verdict::New | Verdict::InDoubt(_)) => decisions.push(None),
+                Err(Halt::Failed(error)) => {
+                    decisions.resize(round.writes.len(), Some(Err(error)));
+                    break;
+                }
                 Err(halt) => return Err(halt),
             }
         }
-        Ok(kept)
+        Ok(decisions)
     }
 
     /// What the table has of the writes that compete with these writes.
-    async fn rivals(&mut self, writes: &[(&Write, i64)]) -> Result<Vec<Rivals>, Error> {
+    async fn rivals(&mut self, writes: &[Candidate<'_>]) -> Result<Vec<Rivals>, Error> {
         let (service, group) = (&self.session.runner.context.query_service, &self.session.encoder.definitions.group);
-        if group.offline.is_none() {
+        if group.offline.is_none() || writes.is_empty() {
             return Ok(vec![Rivals::default(); writes.len()]);
         }
         history::check_no_load(service, group).await?;
@@ -365,18 +316,24 @@ impl Replay<'_> {
     async fn finish_round(
         &mut self,
         claim: Claim,
-        results: impl Iterator<Item = (Rejected, Result<(), Error>)>,
+        results: impl Iterator<Item = (Copies, Result<(), Error>)>,
     ) -> Result<(), Error> {
         let (encoder, mut writes, mut replayed) = (&self.session.encoder, Vec::new(), 0);
-        for (rejected, result) in results {
+        for (Copies(records), result) in results {
             replayed += usize::from(result.is_ok());
             self.result.still_rejected += u64::from(result.is_err());
-            let (kind, rejected) = match result {
-                Ok(()) => (WriteKind::SoftDelete, rejected),
-                Err(reason) if reason.message == rejected.reason => continue,
-                Err(reason) => (WriteKind::Put, rejected.with_reason(reason)),
-            };
-            writes.push(encoder.encode_rejected(kind, &rejected, offset(&claim, rejected.id, Step::ToRejected))?);
+            for record in records {
+                let (kind, record) = match &result {
+                    Ok(()) => (WriteKind::SoftDelete, record),
+                    Err(reason) if reason.message == record.reason => continue,
+                    Err(reason) => (WriteKind::Put, record.with_reason(reason.clone())),
+                };
+                writes.push(encoder.encode_rejected(
+                    kind,
+                    &record,
+                    offset(&claim, &record.id.to_string(), Step::ToRejected),
+                )?);
+            }
         }
         self.wait_for_backup(&claim).await?;
         self.session.write(&mut writes).await?;
@@ -392,32 +349,60 @@ impl Replay<'_> {
         claim.check().await
     }
 
+    /// The offset of a message's write to its group, which is the same for all records of the message.
+    fn offset_in_group(&self, claim: &Claim, message: &Copies) -> SourceOffset {
+        let first_run = *self.source().run().runs_of_same_topic(message.last().id.run).start();
+        let id = MessageId { run: first_run, ..message.last().id };
+        offset(claim, &format!("{id}-{}", message.last().message.hash()), Step::ToGroup)
+    }
+
+    fn source(&self) -> &'a Source {
+        &self.session.encoder.definitions.source
+    }
+
     fn group(&self) -> &Arc<FeatureGroup> {
         &self.session.encoder.definitions.group
     }
+
+    fn rejected_group(&self) -> RejectedGroup<'a> {
+        RejectedGroup::new(&self.session.runner.context.router, &self.session.encoder.definitions)
+    }
 }
 
-/// Merges the partitions of each run by the times of the rejections. Each partition keeps its order, whatever the clocks were.
-fn in_order_of_reading(mut listed: Vec<(MessageId, EventTime)>) -> Vec<MessageId> {
-    for index in 1..listed.len() {
-        let ((previous, previous_time), (id, time)) = (listed[index - 1], &mut listed[index]);
-        if (previous.run, previous.partition) == (id.run, id.partition) {
-            *time = previous_time.max(*time);
+impl Round<'_> {
+    /// The writes that no check has stopped, with their messages.
+    fn pending(&self) -> impl Iterator<Item = (&Write, &Copies)> {
+        self.writes.iter().map(|(index, it)| (it.write(), &self.messages[*index]))
+    }
+
+    /// `decisions` has an element for each pending write.
+    fn decide(&mut self, decisions: Vec<Decision>) {
+        for ((index, write), decision) in std::mem::take(&mut self.writes).into_iter().zip(decisions) {
+            match decision {
+                Some(result) => self.results[index] = result,
+                None => self.writes.push((index, write)),
+            }
         }
     }
-    listed.sort_by_key(|(id, time)| (id.run, *time));
-    listed.into_iter().map(|(id, _)| id).collect()
 }
 
-/// Whether a forgotten delete of a record may be later than a message at this time, and would be undone by the message's write.
-fn may_undo_delete((write, time_us): (&Write, i64), state: &OnlineState, forgotten: WriteStamp) -> bool {
+fn dating(message: &Copies, source: &Source) -> Dating {
+    Dating::of(&message.last().message, message.first_rejected_ms(), source)
+}
+
+/// Whether a forgotten delete of a record may be later than a message, and would be undone by the message's write.
+fn may_undo_delete(
+    &Candidate { write, time_us, .. }: &Candidate<'_>,
+    state: &OnlineState,
+    forgotten: WriteStamp,
+) -> bool {
     let is_behind = |it: Version| write.stamped_feature.is_none() && it.event_time > write.event_time;
     let is_unaffected = |it: Version| it.stamp.micros() <= time_us || is_behind(it);
     forgotten.0 > 0 && forgotten.micros() > time_us && !state.version.is_some_and(is_unaffected)
 }
 
-fn offset(claim: &Claim, id: MessageId, step: Step) -> SourceOffset {
-    claim.offset(PARTITION, xxh3_64(id.to_string().as_bytes()) << 1 | step as u64)
+fn offset(claim: &Claim, key: &str, step: Step) -> SourceOffset {
+    claim.offset(PARTITION, xxh3_64(key.as_bytes()) << 1 | step as u64)
 }
 
 /// Reads a message from Kafka again if its record has only the beginning. Blocks.

@@ -5,17 +5,16 @@ use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
 
-use granary_catalog::SOURCE_PARTITIONS_MAX;
-use granary_proto::SourceStart;
 use granary_proto::internal::change_source::Change;
-use granary_proto::internal::{MessageFingerprint, PartitionProgress};
-use granary_proto::v1::{Source, SourceDefinition, SourceRun};
+use granary_proto::internal::{DistrustTimestamps, MessageFingerprint, PartitionProgress};
+use granary_proto::v1::{Source, SourceDefinition, SourceRun, TimestampRange};
 use granary_router::SourceWrite;
 use granary_runtime::Backoff;
 use granary_types::{Error, ErrorKind};
 use tokio::sync::Semaphore;
 
 use crate::claim::Claim;
+use crate::dating::Dating;
 use crate::encoder::{Definitions, Encoder};
 use crate::halt::Halt;
 use crate::kafka::member::Sample;
@@ -23,6 +22,7 @@ use crate::kafka::partitions::Partitions;
 use crate::purges::Verdict;
 use crate::reader::{BUFFER_BYTES, Piece, Reader, check_last_messages, reject};
 use crate::runner::Runner;
+use crate::start::{check_partition_count, fix_start};
 
 const ADVANCE_INTERVAL: Duration = Duration::from_secs(1);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -30,6 +30,9 @@ const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 const ROUND_MESSAGES_MAX: usize = 8_192;
 /// Writes that fail for a shorter time are no problem to report.
 const PATIENCE: Duration = Duration::from_secs(5);
+/// The timestamps that closely follow a future timestamp are distrusted with it, so that a producer whose clock is ahead changes the
+/// catalog only once in this time.
+const DISTRUSTED_MS: i64 = 60_000;
 
 pub(crate) struct Session<'a> {
     pub(crate) runner: &'a Runner,
@@ -45,7 +48,7 @@ impl<'a> Session<'a> {
     ) -> Result<Infallible, Halt> {
         let (source, context) = (&definitions.source, &runner.context);
         if source.run().start_offsets.is_empty() {
-            return Err(fix_start(runner, source).await?);
+            return Err(fix_start(runner, definitions).await?);
         }
         runner.member.assignment().wait_for(|it| it.is_current).await.ok();
         let claim = Arc::new(runner.claim(source, source.run().number, partitions).await?);
@@ -67,6 +70,12 @@ impl<'a> Session<'a> {
 
     fn source(&self) -> &Source {
         &self.encoder.definitions.source
+    }
+
+    /// The source with the timestamps that were distrusted since the session began.
+    pub(crate) fn current_source(&self) -> Arc<Source> {
+        let current = self.runner.definitions(&self.runner.context.router.catalog());
+        current.map_or_else(|| Arc::clone(&self.encoder.definitions.source), |it| it.source)
     }
 
     async fn read(&self) -> Result<Infallible, Halt> {
@@ -107,6 +116,7 @@ impl<'a> Session<'a> {
         {
             return Err(Halt::Changed);
         }
+        self.distrust(&piece.future_timestamps).await?;
         self.skip_purged(&mut piece).await?;
         self.store_fingerprints(&piece).await?;
         self.write(&mut piece.writes).await?;
@@ -128,6 +138,22 @@ impl<'a> Session<'a> {
         self.record(&piece)
     }
 
+    /// Records timestamps that are in the future, because whoever reads their messages again later cannot see that.
+    async fn distrust(&self, timestamps_ms: &[i64]) -> Result<(), Error> {
+        let (source, context) = (self.current_source(), &self.runner.context);
+        let range = |&first_ms: &i64| {
+            // Timestamps in a wrong unit are far ahead, and also advance faster than the time.
+            let length_ms = DISTRUSTED_MS + (first_ms - context.runtime.now_millis().cast_signed()).max(0) / 64;
+            TimestampRange { first_ms, last_ms: first_ms.saturating_add(length_ms) }
+        };
+        let ranges =
+            TimestampRange::cover(timestamps_ms.iter().filter(|it| !source.distrusts(**it)).map(range).collect());
+        if ranges.is_empty() {
+            return Ok(());
+        }
+        context.router.record_source_change(source.id, Change::DistrustTimestamps(DistrustTimestamps { ranges })).await
+    }
+
     /// No offset of a partition is taken before the shards have a fingerprint. Without a fingerprint, the next session would skip
     /// the taken offsets of a topic that was created again.
     async fn store_fingerprints(&self, piece: &Piece) -> Result<(), Error> {
@@ -142,10 +168,10 @@ impl<'a> Session<'a> {
     async fn skip_purged(&self, piece: &mut Piece) -> Result<(), Halt> {
         // A clock that is behind must not make a new message older than a purge.
         let now_ms = self.runner.context.runtime.now_millis().max(self.source().purged_at_ms).cast_signed();
-        let mut is_kept = vec![true; piece.writes.len()];
+        let (source, mut is_kept) = (self.current_source(), vec![true; piece.writes.len()]);
         for ((write, message), is_kept) in piece.writes.iter_mut().zip(&piece.messages).zip(&mut is_kept) {
             let Some(message) = message else { continue };
-            match self.encoder.purges.judge(write.write(), message, now_ms).await? {
+            match self.encoder.purges.judge(write.write(), Dating::of(message, now_ms, &source)).await? {
                 Verdict::New => {}
                 Verdict::Purged => *is_kept = false,
                 Verdict::InDoubt(reason) => write.outcome = Some(Err(reason)),
@@ -262,39 +288,6 @@ impl<'a> Session<'a> {
             }
             self.runner.context.runtime.sleep(ADVANCE_INTERVAL).await;
         }
-    }
-}
-
-/// Records in the catalog at which offsets a run begins. The first consumer to do so decides for all.
-async fn fix_start(runner: &Runner, source: &Source) -> Result<Halt, Halt> {
-    let start = SourceStart::parse(&source.run().start)?;
-    let time_ms = if let SourceStart::Time(time_ms) = start { Some(time_ms) } else { None };
-    if time_ms.is_some_and(|time_ms| time_ms > runner.context.runtime.now_millis().cast_signed()) {
-        return Err(
-            Error::new(ErrorKind::Unavailable, format!("the start {} is in the future", source.run().start)).into()
-        );
-    }
-    let sample = runner.member.sample_after(runner.context.runtime.instant(), time_ms).await;
-    check_partition_count(&sample)?;
-    let start_offsets = match (&sample.at_time, start) {
-        (Some((_, offsets)), _) => offsets,
-        (None, SourceStart::End) => &sample.ends,
-        (None, _) => &sample.begins,
-    };
-    let run =
-        SourceRun { start_offsets: start_offsets.clone(), topic_id: sample.topic_id.clone(), ..source.run().clone() };
-    match runner.context.router.record_source_change(source.id, Change::SetStart(run)).await {
-        Err(error) if error.kind != ErrorKind::Conflict => Err(error.into()),
-        _ => Ok(Halt::Changed),
-    }
-}
-
-fn check_partition_count(sample: &Sample) -> Result<(), Halt> {
-    match sample.ends.len() {
-        ..=SOURCE_PARTITIONS_MAX => Ok(()),
-        count => Err(Halt::Stop(format!(
-            "the topic of a source has at most {SOURCE_PARTITIONS_MAX} partitions: count={count}"
-        ))),
     }
 }
 

@@ -220,9 +220,75 @@ def test_a_replay_keeps_the_order_of_reading_across_partitions(granary, broker):
     for partition, n in [(1, 0), (0, 5)]:
         broker.send(topic, events([n], note="new"), partition=partition)
         granary.wait("crossed")
+    granary.source("reset", "crossed", "--start=beginning")
+    granary.wait("crossed")
     granary.define(source("crossed", topic, rest="AS SELECT *"))
     assert granary.source("replay", "crossed")["replayed"] == 2
-    assert [it["record"]["n"] for it in granary.run("scan", "crossed")] == ["5"]
+    assert history(granary, "crossed") == [0, 5]
+
+
+def history(granary, name):
+    """The values of record 0, in the order of their writes."""
+    return [it["n"] for it in granary.sql(f"SELECT n FROM {name} WHERE id = 0 ORDER BY granary_write_stamp")]
+
+
+@pytest.mark.parametrize("start", ["beginning", "end"])
+def test_offsets_order_a_partition_that_a_reset_has_read_in_part(granary, broker, start):
+    """The second run stops within the padding, which is more than a consumer's buffer, and so never reads the last message."""
+    name, topic, padding = f"partly_{start}", broker.create_topic(), [json.dumps(events([1])[0]).encode() + b" " * 300_000] * 40
+    define = lambda rest: granary.define(source(name, topic, options=f", start '{start}'", rest=rest))
+    broker.send(topic, [*events([0, 5], note="new"), *padding])
+    granary.define(group(name))
+    define("")
+    granary.wait(name)
+    broker.send(topic, events([10], note="new"))
+    granary.wait(name)
+    define("WITH (max_rejected = 1)")
+    granary.source("reset", name, "--start=beginning")
+    granary.wait_for(name, "stopped", "were rejected")
+    define("AS SELECT *")
+    if start == "beginning":
+        assert granary.source("replay", name, "--overwrite")["replayed"] == 2
+        assert ["reads the message itself" in it["reason"] for it in granary.rejected(name)] == [True]
+        granary.source("resume", name)
+    else:
+        granary.source("reset", name, "--start=end")
+    granary.wait(name)
+    granary.source("replay", name)
+    assert history(granary, name) == [0, 5, 10] and granary.rejected(name) == []
+
+
+def test_a_replay_writes_the_messages_of_a_deleted_topic_first(granary, broker):
+    broker.send(topic := broker.create_topic(), [*events([1]), *events([0], note="new")])
+    granary.define(group("renewed"), source("renewed", topic))
+    granary.wait("renewed")
+    granary.source("pause", "renewed")
+    broker.delete_topic(topic)
+    broker.send(broker.create_topic(name=topic), [*events([5], note="new"), *events([6, 11])])
+    granary.source("reset", "renewed", "--start=beginning")
+    granary.source("resume", "renewed")
+    granary.wait("renewed")
+    granary.define(source("renewed", topic, rest="AS SELECT *"))
+    assert granary.source("replay", "renewed")["replayed"] == 2 and history(granary, "renewed") == [0, 5]
+
+
+def test_a_timestamp_from_the_future_is_not_trusted_after_it_has_passed(granary, broker):
+    """Record 0 is corrected. Records 1 and 2 are purged, after their messages were rejected and written."""
+    granary.define(group("ahead"), source("ahead", topic := broker.create_topic()))
+    granary.wait("ahead")
+    timestamp = time.time() + 30
+    broker.send(topic, [*events([0, 1], note="new"), *events([2])], timestamp=int(timestamp * 1_000))
+    assert granary.wait("ahead")["untrusted_timestamps"]
+    granary.run("put", "ahead", "id=0", f"at={TIME}", "n=100")
+    granary.run("purge", "ahead", "--record=1", "--record=2", "--yes")
+    wait_until(lambda: time.time() > timestamp, PATIENCE, "the timestamp has passed", pause=0.5)
+    granary.source("reset", "ahead", "--start=beginning")
+    granary.define(source("ahead", topic).replace("ahead_in", "other_in"))
+    for name in ("ahead", "other"):
+        granary.wait(name)
+        granary.define(source("ahead", topic, rest="AS SELECT *").replace("ahead_in", f"{name}_in"))
+        assert granary.source("replay", name)["still_rejected"] == {"ahead": 2, "other": 3}[name]
+    assert granary.numbers("ahead") == [100]
 
 
 def test_a_message_that_two_runs_have_rejected_is_replayed_once_and_replaces_no_write_in_between(granary, broker):
@@ -235,7 +301,7 @@ def test_a_message_that_two_runs_have_rejected_is_replayed_once_and_replaces_no_
     assert granary.numbers("twice") == [1, 1, 22] and len(granary.rejected("twice")) == 6
     granary.define(source("twice", topic, rest="AS SELECT *"))
     granary.source("replay", "twice")
-    assert granary.numbers("twice") == [1, 1, 6, 22] and [it["message_id"] for it in granary.rejected("twice")] == ["2-0-2", "2-0-3"]
+    assert granary.numbers("twice") == [1, 1, 6, 22] and [it["offset"] for it in granary.rejected("twice")] == [2, 2, 3, 3]
 
 
 def test_a_replay_undoes_no_delete_that_the_shards_have_forgotten(broker, tmp_path):

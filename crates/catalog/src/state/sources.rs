@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use granary_proto::internal::change_source::Change;
 use granary_proto::internal::{AddPurge, DefineSource, DeleteGroup, DeleteSource};
-use granary_proto::v1::{Source, SourceDefinition, SourceReplay, SourceRun};
+use granary_proto::v1::{Source, SourceDefinition, SourceReplay, SourceRun, TimestampRange};
 use granary_types::names::check_no_other_case;
 use granary_types::rejected_messages::RejectedMessages;
 use granary_types::schedule::ViewInput;
@@ -54,6 +54,13 @@ impl CatalogState {
         Ok(())
     }
 
+    fn distrust_timestamps(&mut self, reader: &SourceDefinition, ranges: &[TimestampRange]) {
+        let sources = Arc::make_mut(&mut self.sources).values_mut();
+        for source in sources.filter(|it| has_same_topic(it, reader)).map(Arc::make_mut) {
+            source.untrusted_timestamps = TimestampRange::cover([&source.untrusted_timestamps, ranges].concat());
+        }
+    }
+
     fn new_source(&mut self, command: &DefineSource, definition: SourceDefinition) -> Result<Source, Error> {
         check_no_other_case("source", &command.name, self.sources.keys())?;
         if self.sources.len() >= SOURCES_MAX {
@@ -75,8 +82,10 @@ impl CatalogState {
         let group = FeatureGroup { rejected_messages: Some(Arc::new(origin)), declared_retention_seconds, ..group };
         let group = self.add_group(Arc::new(group), create)?;
         let sibling = self.sources.values().find(|it| it.definition().feature_group_id == definition.feature_group_id);
+        let of_topic = self.sources.values().find(|it| has_same_topic(it, &definition));
         Ok(Source {
             purged_at_ms: sibling.map_or(0, |it| it.purged_at_ms),
+            untrusted_timestamps: of_topic.map(|it| it.untrusted_timestamps.clone()).unwrap_or_default(),
             name: command.name.clone(),
             id: group.id.0,
             rejected_group: group.name.clone(),
@@ -101,7 +110,8 @@ impl CatalogState {
             Change::SetPaused(true) => source.is_paused = true,
             Change::SetPaused(false) => (source.is_paused, source.stop_reason) = (false, String::new()),
             Change::Reset(new) if new.number == run.number + 1 => {
-                (source.run, source.stop_reason) = (Some(new.clone()), String::new())
+                let new = SourceRun { topic_id: run.topic_id, new_topic_runs: run.new_topic_runs, ..new.clone() };
+                (source.run, source.stop_reason) = (Some(new), String::new())
             }
             Change::SetStart(start) if start.start_offsets.len() > SOURCE_PARTITIONS_MAX => {
                 return Err(Error::invalid(format!(
@@ -116,6 +126,10 @@ impl CatalogState {
                 source.lost_purge_ms = source.lost_purge_ms.max(stop.lost_purge_ms);
             }
             Change::AddPurge(purge) => return self.add_purge(source.definition().feature_group_id, *purge),
+            Change::DistrustTimestamps(change) => {
+                self.distrust_timestamps(source.definition(), &change.ranges);
+                return Ok(());
+            }
             Change::SetReplay(new) if is_next_replay(replay, *new) => source.replay = Some(*new),
             _ => return Err(Error::new(ErrorKind::Conflict, "the source was changed meanwhile, try again")),
         }
@@ -156,6 +170,10 @@ impl CatalogState {
         self.sources = Arc::new(wire.iter().map(|source| (source.name.clone(), Arc::new(source.clone()))).collect());
         Ok(())
     }
+}
+
+fn has_same_topic(source: &Source, other: &SourceDefinition) -> bool {
+    (&source.definition().connection, &source.definition().topic) == (&other.connection, &other.topic)
 }
 
 /// The offsets in the shards belong to one topic and one group.

@@ -11,7 +11,7 @@ use granary_runtime::Runtime;
 use granary_types::{Error, ErrorKind};
 use serde_json::{Value, json};
 
-use super::Context;
+use super::{Context, time_text};
 use crate::config::units::parse_duration;
 use crate::output::{self, counted};
 
@@ -215,6 +215,11 @@ fn description(status: &SourceStatus) -> String {
     if !status.absent_fields.is_empty() {
         text += &format!("fields that no recent message had: {}\n", status.absent_fields.join(", "));
     }
+    if let [first, .., last] | [first @ last] = &source.untrusted_timestamps[..] {
+        let times = [first.first_ms, last.last_ms].map(|ms| (ms, time_text(ms.cast_unsigned())));
+        let [first, last] = times.map(|(ms, text)| if text.is_empty() { format!("{ms} ms") } else { text });
+        text += &format!("a producer's clock was ahead, so some timestamps are not trusted: from {first} to {last}\n");
+    }
     let rows = status.partitions.iter().map(|it| {
         let [end, lag] = [it.end_offset, it.end_offset.map(|end| end - it.next_offset)]
             .map(|it| it.map(|it| it.to_string()).unwrap_or_default());
@@ -251,6 +256,7 @@ pub(super) fn to_json(status: &SourceStatus) -> Value {
         "lag_ms": status.lag_ms,
         "recently_rejected": status.recently_rejected,
         "absent_fields": status.absent_fields,
+        "untrusted_timestamps": source.untrusted_timestamps,
         "partitions": status.partitions,
     })
 }
