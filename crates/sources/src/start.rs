@@ -72,7 +72,7 @@ async fn is_same_topic(runner: &Runner, definitions: &Definitions, sample: &Samp
         for rejected in probes.iter().map(Copies::last) {
             let partitions =
                 Partitions::open(&connection, &group, &topic, [(rejected.id.partition, rejected.id.offset)])?;
-            if partitions.next(PROBE_TIMEOUT)?.is_some_and(|message| rejected.is_of(&message)) {
+            if partitions.first(rejected.id.offset, PROBE_TIMEOUT)?.is_some_and(|message| rejected.is_of(&message)) {
                 return Ok(true);
             }
         }

@@ -3,6 +3,7 @@
 import base64
 import concurrent.futures
 import json
+import os
 import time
 
 import kafka
@@ -10,7 +11,7 @@ import pytest
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import NewPartitions
 
-from brokers import write_connections
+from brokers import Gateway, write_connections
 from restores import CONFLICT, IN_USE, INVALID, time_text
 from secured import TIME, Cluster
 from servers import wait_until
@@ -270,6 +271,25 @@ def test_a_replay_writes_the_messages_of_a_deleted_topic_first(granary, broker):
     granary.wait("renewed")
     granary.define(source("renewed", topic, rest="AS SELECT *"))
     assert granary.source("replay", "renewed")["replayed"] == 2 and history(granary, "renewed") == [0, 5]
+
+
+def test_a_reset_does_not_take_a_slow_broker_for_a_new_topic(granary, broker, cluster):
+    if "GRANARY_BROKERS" in os.environ:
+        pytest.skip("the source must find no ids of topics")
+    broker.send(topic := broker.create_topic(), events([0], note="new"))
+    with Gateway(broker) as gateway:
+        cluster.connect(slow={"brokers": [gateway.address]})
+        granary.define(group("slow"), source("slow", topic, connection="slow"))
+        granary.wait("slow")
+        gateway.passes_fetches.clear()
+        granary.source("reset", "slow", "--start=beginning")
+        granary.wait_for("slow", "waiting", "the brokers do not return a message")
+        gateway.passes_fetches.set()
+        granary.wait("slow")
+        granary.define(source("slow", topic, connection="slow", rest="AS SELECT *"))
+        granary.source("replay", "slow")
+        assert granary.numbers("slow") == [0] and granary.rejected("slow") == []
+        granary.source("delete", "slow")
 
 
 def test_a_timestamp_from_the_future_is_not_trusted_after_it_has_passed(granary, broker):

@@ -138,10 +138,11 @@ def frame(body):
 class Gateway(Serving, socketserver.TCPServer):
     """In front of one broker on 127.0.0.1. With a password, it passes on no request before the client has logged in by SASL.
 
-    It replaces the broker's address in responses, so its `host` must have nine characters too.
+    It replaces the broker's address in responses, so its `host` must have nine characters too. Fetches wait while the event
+    `passes_fetches` is cleared.
     """
 
-    API_VERSIONS, SASL_HANDSHAKE, SASL_AUTHENTICATE, AUTHENTICATION_FAILED = 18, 17, 36, 58
+    FETCH, API_VERSIONS, SASL_HANDSHAKE, SASL_AUTHENTICATE, AUTHENTICATION_FAILED = 1, 18, 17, 36, 58
 
     class Handler(socketserver.StreamRequestHandler):
         def handle(self):
@@ -153,6 +154,8 @@ class Gateway(Serving, socketserver.TCPServer):
                     if key in (gateway.SASL_HANDSHAKE, gateway.SASL_AUTHENTICATE):
                         self.wfile.write(frame(request[4:8] + self.authenticate(key, request)))
                     elif self.is_known or key == gateway.API_VERSIONS:
+                        if key == gateway.FETCH:
+                            gateway.passes_fetches.wait()
                         broker.sendall(frame(request))
                         addresses = (host.encode() + port.to_bytes(4, "big") for host, port in (broker.getpeername(), gateway.server_address))
                         self.wfile.write(frame(read_frame(responses).replace(*addresses)))
@@ -190,6 +193,8 @@ class Gateway(Serving, socketserver.TCPServer):
     def __init__(self, broker, password=None, host="127.0.0.1", **tls):
         super().__init__((host, 0), self.Handler)
         self.broker_port, self.password = int(broker.address.rsplit(":", 1)[1]), password
+        self.passes_fetches = threading.Event()
+        self.passes_fetches.set()
         self.serve(**tls)
         self.address = f"{host}:{self.port}"
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use granary_types::Error;
+use granary_types::{Error, ErrorKind};
 use rdkafka::config::RDKafkaLogLevel;
 use rdkafka::consumer::{BaseConsumer, Consumer, ConsumerContext};
 use rdkafka::error::{KafkaError, RDKafkaErrorCode};
@@ -10,6 +10,8 @@ use rdkafka::{ClientContext, Message as _, Offset, TopicPartitionList};
 
 use super::connection::Connection;
 use super::{LastError, Message};
+
+const FIRST_POLL: Duration = Duration::from_millis(100);
 
 pub(crate) struct Partitions(BaseConsumer<Callbacks>);
 
@@ -48,6 +50,20 @@ impl Partitions {
             Some(Err(error)) if !is_of_one_broker(&error) => Err(self.0.context().0.explain("read from Kafka", error)),
             Some(Err(_)) | None => Ok(None),
         }
+    }
+
+    /// The first message of a single partition that was opened at `offset`; `None` if Kafka has no committed message there.
+    ///
+    /// # Errors
+    /// `Unavailable` if the brokers do not tell in time, which says nothing about the message.
+    pub(crate) fn first(&self, offset: u64, timeout: Duration) -> Result<Option<Message>, Error> {
+        for _ in 0..timeout.div_duration_f32(FIRST_POLL) as u32 {
+            let message = self.next(FIRST_POLL)?;
+            if message.is_some() || self.positions().iter().any(|(_, position)| *position > offset) {
+                return Ok(message);
+            }
+        }
+        Err(Error::new(ErrorKind::Unavailable, format!("the brokers do not return a message: offset={offset}")))
     }
 
     /// The offset after all that was read of each partition, which includes aborted messages and the markers of transactions.
