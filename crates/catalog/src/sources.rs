@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use granary_proto::convert::type_to_wire;
-use granary_proto::internal::{ProcessReport, SourceReport};
+use granary_proto::internal::{ProcessReport, SourceInheritance, SourceReport};
 use granary_proto::v1::{self, Source, SourcePartition, SourceStatus};
 use granary_types::feature_group::{PUSH_SOURCE_TAG, TRUST_ONLINE_TAG};
 use granary_types::rejected_messages::{FEATURES, MESSAGE_ID, REJECTED_AT};
@@ -32,6 +32,16 @@ impl CatalogView {
     pub fn source(&self, name: &str) -> Result<&Arc<Source>, Error> {
         self.sources.get(name).ok_or_else(|| unknown_source(name))
     }
+
+    /// When the last purge of the groups with this name began, in milliseconds since the Unix epoch. It is 0 if there was no
+    /// purge, or if all these groups were dropped since.
+    pub fn last_purge_ms(&self, group: &str) -> u64 {
+        last_purge_ms(&self.source_inheritance, group)
+    }
+}
+
+pub(crate) fn last_purge_ms(inheritance: &SourceInheritance, group: &str) -> u64 {
+    inheritance.last_purges.get(&group.to_ascii_lowercase()).copied().unwrap_or(0)
 }
 
 pub(crate) fn unknown_source(name: &str) -> Error {

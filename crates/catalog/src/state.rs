@@ -70,6 +70,7 @@ pub struct CatalogState {
     /// Encoded size of `services`; derived from `services`.
     services_bytes: usize,
     sources: Arc<BTreeMap<String, Arc<granary_proto::v1::Source>>>,
+    source_inheritance: Arc<granary_proto::internal::SourceInheritance>,
     definitions: DefinitionsVersion,
     policies: Arc<Policies>,
     warehouse: Option<WarehouseEntry>,
@@ -98,6 +99,7 @@ impl CatalogState {
             services: BTreeMap::new(),
             services_bytes: 0,
             sources: Arc::default(),
+            source_inheritance: Arc::default(),
             definitions: DefinitionsVersion::default(),
             policies: Arc::default(),
             warehouse: None,
@@ -154,6 +156,7 @@ impl CatalogState {
                 self.change_source(command.source, change).map(|()| Outcome::Done(true))
             }
             Command::DeleteSource(delete) => self.delete_source(delete).map(|()| Outcome::Done(true)),
+            Command::AddPurge(purge) => self.add_purge(purge).map(|()| Outcome::Done(true)),
             Command::Batch(batch) => self.apply_batch(index, batch)?.map(|()| Outcome::Done(true)),
             Command::MarkViewReady(id) => self.mark_view_ready(FeatureGroupId(*id)).map(|()| Outcome::Done(true)),
             Command::SetProperties(set) => self.set_properties(set).map(|group| group_of(&group)),
@@ -217,7 +220,7 @@ impl CatalogState {
         .with_quotas(Arc::clone(&self.quotas))
         .with_recovery(self.recovery.clone())
         .with_key_states(Arc::clone(&self.key_states))
-        .with_sources(Arc::clone(&self.sources))
+        .with_sources(Arc::clone(&self.sources), Arc::clone(&self.source_inheritance))
         .with_definitions(self.definitions.clone())
     }
 }

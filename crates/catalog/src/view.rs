@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use granary_placement::SlotTable;
-use granary_proto::internal::Recovery;
+use granary_proto::internal::{Recovery, SourceInheritance};
 use granary_proto::v1;
 use granary_types::{
     ClusterId, Epoch, Error, ErrorKind, FeatureGroup, FeatureGroupId, FeatureGroupStatus, NodeId, ReplicaId, ShardId,
@@ -39,6 +39,7 @@ pub struct CatalogView {
     membership: Membership,
     quotas: Arc<Quotas>,
     pub(crate) sources: Arc<BTreeMap<String, Arc<v1::Source>>>,
+    pub(crate) source_inheritance: Arc<SourceInheritance>,
     pub(crate) next_ids: NextIds,
     pub(crate) recovery: Recovery,
     table: Option<Arc<SlotTable>>,
@@ -109,6 +110,7 @@ impl CatalogView {
             warehouse: None,
             quotas: Arc::default(),
             sources: Arc::default(),
+            source_inheritance: Arc::default(),
             key_states: Arc::default(),
             recovery: Recovery::default(),
             nodes,
@@ -176,8 +178,12 @@ impl CatalogView {
         Self { key_states, ..self }
     }
 
-    pub(crate) fn with_sources(self, sources: Arc<BTreeMap<String, Arc<v1::Source>>>) -> Self {
-        Self { sources, ..self }
+    pub(crate) fn with_sources(
+        self,
+        sources: Arc<BTreeMap<String, Arc<v1::Source>>>,
+        source_inheritance: Arc<SourceInheritance>,
+    ) -> Self {
+        Self { sources, source_inheritance, ..self }
     }
 
     pub(crate) fn with_quotas(self, quotas: Arc<Quotas>) -> Self {

@@ -64,3 +64,7 @@ pub(crate) fn unfinished(kind: &str, error: impl Into<granary_types::Error>) -> 
     let message = format!("the {kind} is not complete and must be repeated: {}", error.message);
     granary_types::Error { message, ..error }.into()
 }
+
+pub(crate) fn no_shards() -> granary_types::Error {
+    granary_types::Error::new(ErrorKind::Unavailable, "the cluster has no shards yet")
+}

@@ -27,7 +27,7 @@ use serde_json::json;
 
 use crate::Error;
 use crate::backup::{BACKUP_TIMEOUT, FormerBackups, Kept, authorize_discard};
-use crate::error::unfinished;
+use crate::error::{no_shards, unfinished};
 use crate::job::RunningJob;
 use crate::operation::{Operation, work};
 use crate::{Context, ErasedDocuments};
@@ -146,6 +146,10 @@ impl Context {
         let mentions = Arc::new(Mentions::of(targets.iter().flat_map(|target| &target.records).map(String::as_str)));
         let mut purge =
             Purge { job, before, former, mentions, erasures: BTreeMap::new(), receipt: PurgeReceipt::default() };
+        if let Some(newest) = targets.iter().rfind(|it| it.group.takes_sources()) {
+            // "007" is the record 7 of a group with numbers, but a later group of the name may have texts.
+            self.tell_sources(job, &newest.group, &newest.records.iter().chain(records).collect()).await?;
+        }
         for target in targets {
             self.erase_target(&mut purge, target).await?;
         }
@@ -183,7 +187,6 @@ impl Context {
 
     async fn erase_target(&self, purge: &mut Purge<'_>, Target { group, records }: &Target) -> Result<(), Error> {
         let (job, mut stamped) = (purge.job, Vec::new());
-        self.tell_sources(job, group, records).await?;
         job.counted_step("erase from the online store", records.len(), "records");
         for (shard, records) in by_shard(&purge.before, records)? {
             let fits = records.iter().map(|it| it.len()).sum::<usize>() <= IDENTIFIER_BYTES_MAX;
@@ -472,7 +475,6 @@ fn targets(groups: &[Arc<FeatureGroup>], records: &[String]) -> Result<(Vec<Targ
 fn by_shard<'a>(catalog: &CatalogView, records: &'a [String]) -> Result<BTreeMap<ShardId, Vec<&'a str>>, ApiError> {
     let mut by_shard: BTreeMap<ShardId, Vec<&str>> = BTreeMap::new();
     for record in records {
-        let no_shards = || ApiError::new(ErrorKind::Unavailable, "the cluster has no shards yet");
         let (shard, _) = catalog.shard_of(slot_of(record.as_bytes())).ok_or_else(no_shards)?;
         by_shard.entry(shard).or_default().push(record);
     }

@@ -1,18 +1,21 @@
 //! The lists of purged records, by which sources skip the older messages of these records (`docs/internals/adr/0060-sources.md`).
 //!
-//! Each purge of a group with a source leaves one object, whose name begins with the time of the purge. The catalog has the time of the
-//! last purge, and each list has the time of the purge before. So a consumer notices if any list is lost.
+//! Each purge leaves one object, whose name begins with the time of the purge. The catalog has the time of the last purge, and each
+//! list has the time of the purge before. So a consumer notices if any list is lost. All groups that have or had a name share their lists.
+
+use std::collections::BTreeSet;
 
 use futures::TryStreamExt;
-use granary_auth::{Action, Caller};
+use granary_auth::{Action, Caller, Resource};
+use granary_catalog::SOURCES_VERSION;
 use granary_proto::internal::AddPurge;
-use granary_proto::internal::change_source::Change;
 use granary_proto::v1::{ListPurgedRecordsRequest, ListPurgedRecordsResponse, PurgedRecords};
 use granary_types::{ApiError, ErrorKind, FeatureGroup, WriteStamp};
 use object_store::{ObjectMeta, ObjectStoreExt};
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::error::no_shards;
 use crate::job::RunningJob;
 use crate::{Context, Error};
 
@@ -45,42 +48,40 @@ impl Limit {
 }
 
 impl Context {
-    /// Tells the sources of a group that some records are about to be erased.
+    /// Tells the present and the future sources of the groups with this group's name that some records are about to be erased.
     pub(crate) async fn tell_sources(
         &self,
         job: &RunningJob,
         group: &FeatureGroup,
-        records: &[String],
+        records: &BTreeSet<&String>,
     ) -> Result<(), Error> {
         let (router, mut attempt) = (self.router.for_caller(job.caller.clone()), 0);
         let hashes: Vec<_> = records.iter().map(|it| xxh3_64(it.as_bytes())).collect();
-        while !self.sources_of(group).is_empty() {
+        loop {
             let catalog = router.current_catalog().await?;
-            let sources = catalog.sources().filter(|it| it.definition().feature_group_id == group.id.0);
-            let Some((previous_ms, source)) = sources.map(|it| (it.purged_at_ms, it.id)).max() else { break };
+            if catalog.membership().cluster_version < SOURCES_VERSION {
+                return Ok(());
+            }
+            let previous_ms = catalog.last_purge_ms(&group.name);
             // By the clock of the nodes, as the times of all writes are. An erasure without records only returns a stamp.
-            let now = WriteStamp(self.erase_in_shard(catalog.shards()[0].id, group, &[]).await?.stamp);
+            let shard = catalog.shards().first().ok_or_else(no_shards)?;
+            let now = WriteStamp(self.erase_in_shard(shard.id, group, &[]).await?.stamp);
             let purged_at_ms = (now.micros().cast_unsigned() / 1_000).max(previous_ms + 1);
             let list = PurgedRecords { purged_at_ms, hashes: hashes.clone(), previous_ms, dropped_until_ms: 0 };
-            let dropped = self.store_list(job, group, list).await?;
-            match router.record_source_change(source, Change::AddPurge(AddPurge { purged_at_ms, previous_ms })).await {
+            let dropped = self.store_list(job, &group.name, list).await?;
+            match router.record_purge(AddPurge { feature_group: group.name.clone(), purged_at_ms, previous_ms }).await {
                 Ok(()) => return self.delete_lists(&dropped).await,
-                Err(error)
-                    if attempt < ATTEMPTS_MAX && [ErrorKind::Conflict, ErrorKind::NotFound].contains(&error.kind) =>
-                {
-                    attempt += 1;
-                }
+                Err(error) if attempt < ATTEMPTS_MAX && error.kind == ErrorKind::Conflict => attempt += 1,
                 Err(error) => return Err(error.into()),
             }
         }
-        Ok(())
     }
 
     /// Returns the older lists for which there is no more room.
     async fn store_list(
         &self,
         job: &RunningJob,
-        group: &FeatureGroup,
+        group: &str,
         mut list: PurgedRecords,
     ) -> Result<Vec<ObjectMeta>, Error> {
         let mut older = self.lists_of(group).await?;
@@ -104,7 +105,9 @@ impl Context {
         ListPurgedRecordsRequest { feature_group, page_token }: ListPurgedRecordsRequest,
     ) -> Result<ListPurgedRecordsResponse, Error> {
         let group = self.query.current_group(caller, Action::PurgeRecord, &feature_group).await?;
-        let (mut lists, mut response) = (self.lists_of(&group).await?, ListPurgedRecordsResponse::default());
+        let deleted = self.catalog.borrow().deleted_groups_named(&group.name);
+        deleted.iter().try_for_each(|it| caller.authorize(Action::PurgeRecord, Resource::Group(it)))?;
+        let (mut lists, mut response) = (self.lists_of(&group.name).await?, ListPurgedRecordsResponse::default());
         lists.retain(|it| it.location.filename() > Some(&page_token));
         let (page, later) = lists.split_at(PAGE.count(lists.iter()));
         for ObjectMeta { location, .. } in page {
@@ -118,12 +121,16 @@ impl Context {
         Ok(response)
     }
 
-    pub(crate) async fn forget_purged_records(&self, group: &FeatureGroup) -> Result<(), Error> {
+    /// Deletes the lists of a name, if the last group of that name is being dropped.
+    pub(crate) async fn forget_purged_records(&self, group: &str) -> Result<(), Error> {
+        if self.router.for_caller(Caller::trusted()).current_catalog().await?.last_purge_ms(group) > 0 {
+            return Ok(());
+        }
         self.delete_lists(&self.lists_of(group).await?).await
     }
 
     /// The oldest first.
-    async fn lists_of(&self, group: &FeatureGroup) -> Result<Vec<ObjectMeta>, Error> {
+    async fn lists_of(&self, group: &str) -> Result<Vec<ObjectMeta>, Error> {
         let directory = self.warehouse.purged_records_directory(group)?;
         let mut lists: Vec<_> = self.warehouse.object_store().list(Some(&directory)).try_collect().await?;
         lists.sort_unstable_by(|one, other| one.location.cmp(&other.location));

@@ -281,20 +281,16 @@ impl Warehouse {
     /// # Errors
     /// Those of [`Self::private_directory`].
     pub fn statistics_directory(&self, group: &FeatureGroup) -> Result<Path, Error> {
-        self.private_directory_of("statistics", group)
+        // Another cluster that is given this warehouse uses the same ids again.
+        Ok(self.private_directory()?.join("statistics").join(format!("{}-{}", group.id, group.created_at_ms)))
     }
 
-    /// The directory in [`Self::object_store`] for the hashes of a group's purged records.
+    /// The directory in [`Self::object_store`] for the hashes of the records that were purged from the groups of a name.
     ///
     /// # Errors
     /// Those of [`Self::private_directory`].
-    pub fn purged_records_directory(&self, group: &FeatureGroup) -> Result<Path, Error> {
-        self.private_directory_of(PURGED_RECORDS, group)
-    }
-
-    fn private_directory_of(&self, kind: &str, group: &FeatureGroup) -> Result<Path, Error> {
-        // Another cluster that is given this warehouse uses the same ids again.
-        Ok(self.private_directory()?.join(kind).join(format!("{}-{}", group.id, group.created_at_ms)))
+    pub fn purged_records_directory(&self, group: &str) -> Result<Path, Error> {
+        Ok(self.private_directory()?.join(PURGED_RECORDS).join(group.to_ascii_lowercase()))
     }
 
     /// The store of the log of a group's table.

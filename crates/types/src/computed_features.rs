@@ -140,6 +140,11 @@ impl FeatureGroup {
         self.serving_log.is_some() || self.rejected_messages.is_some()
     }
 
+    /// Whether a source may write to the group, which is then neither a view nor generated.
+    pub fn takes_sources(&self) -> bool {
+        self.view.is_none() && self.schedule.is_none() && !self.is_generated()
+    }
+
     /// Whether the table may get the files of other programs. Only Granary writes to scheduled views and generated groups.
     pub fn takes_external_files(&self) -> bool {
         self.offline.is_some() && self.schedule.is_none() && !self.is_generated()

@@ -8,7 +8,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Source(_message.Message):
-    __slots__ = ("name", "id", "rejected_group", "definition", "created_at_ms", "revision", "is_paused", "stop_reason", "run", "replay", "purged_at_ms", "lost_purge_ms")
+    __slots__ = ("name", "id", "rejected_group", "definition", "created_at_ms", "revision", "is_paused", "stop_reason", "run", "replay", "purged_at_ms", "lost_purge_ms", "untrusted_timestamps")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     REJECTED_GROUP_FIELD_NUMBER: _ClassVar[int]
@@ -21,6 +21,7 @@ class Source(_message.Message):
     REPLAY_FIELD_NUMBER: _ClassVar[int]
     PURGED_AT_MS_FIELD_NUMBER: _ClassVar[int]
     LOST_PURGE_MS_FIELD_NUMBER: _ClassVar[int]
+    UNTRUSTED_TIMESTAMPS_FIELD_NUMBER: _ClassVar[int]
     name: str
     id: int
     rejected_group: str
@@ -33,7 +34,16 @@ class Source(_message.Message):
     replay: SourceReplay
     purged_at_ms: int
     lost_purge_ms: int
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., rejected_group: _Optional[str] = ..., definition: _Optional[_Union[SourceDefinition, _Mapping]] = ..., created_at_ms: _Optional[int] = ..., revision: _Optional[int] = ..., is_paused: bool = ..., stop_reason: _Optional[str] = ..., run: _Optional[_Union[SourceRun, _Mapping]] = ..., replay: _Optional[_Union[SourceReplay, _Mapping]] = ..., purged_at_ms: _Optional[int] = ..., lost_purge_ms: _Optional[int] = ...) -> None: ...
+    untrusted_timestamps: _containers.RepeatedCompositeFieldContainer[TimestampRange]
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., rejected_group: _Optional[str] = ..., definition: _Optional[_Union[SourceDefinition, _Mapping]] = ..., created_at_ms: _Optional[int] = ..., revision: _Optional[int] = ..., is_paused: bool = ..., stop_reason: _Optional[str] = ..., run: _Optional[_Union[SourceRun, _Mapping]] = ..., replay: _Optional[_Union[SourceReplay, _Mapping]] = ..., purged_at_ms: _Optional[int] = ..., lost_purge_ms: _Optional[int] = ..., untrusted_timestamps: _Optional[_Iterable[_Union[TimestampRange, _Mapping]]] = ...) -> None: ...
+
+class TimestampRange(_message.Message):
+    __slots__ = ("first_ms", "last_ms")
+    FIRST_MS_FIELD_NUMBER: _ClassVar[int]
+    LAST_MS_FIELD_NUMBER: _ClassVar[int]
+    first_ms: int
+    last_ms: int
+    def __init__(self, first_ms: _Optional[int] = ..., last_ms: _Optional[int] = ...) -> None: ...
 
 class SourceDefinition(_message.Message):
     __slots__ = ("sql", "description", "feature_group", "feature_group_id", "connection", "topic", "format", "start", "time_zone", "max_rejected", "outputs", "has_wildcard", "rejects_unknown_fields", "filter")
@@ -78,18 +88,20 @@ class SourceOutput(_message.Message):
     def __init__(self, feature: _Optional[str] = ..., field: _Optional[_Union[_feature_store_pb2.ExpressionVariable, _Mapping]] = ..., expression: _Optional[_Union[_feature_store_pb2.Expression, _Mapping]] = ...) -> None: ...
 
 class SourceRun(_message.Message):
-    __slots__ = ("number", "start", "requested_at_ms", "start_offsets", "topic_id")
+    __slots__ = ("number", "start", "requested_at_ms", "start_offsets", "topic_id", "new_topic_runs")
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     START_FIELD_NUMBER: _ClassVar[int]
     REQUESTED_AT_MS_FIELD_NUMBER: _ClassVar[int]
     START_OFFSETS_FIELD_NUMBER: _ClassVar[int]
     TOPIC_ID_FIELD_NUMBER: _ClassVar[int]
+    NEW_TOPIC_RUNS_FIELD_NUMBER: _ClassVar[int]
     number: int
     start: str
     requested_at_ms: int
     start_offsets: _containers.RepeatedScalarFieldContainer[int]
     topic_id: str
-    def __init__(self, number: _Optional[int] = ..., start: _Optional[str] = ..., requested_at_ms: _Optional[int] = ..., start_offsets: _Optional[_Iterable[int]] = ..., topic_id: _Optional[str] = ...) -> None: ...
+    new_topic_runs: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, number: _Optional[int] = ..., start: _Optional[str] = ..., requested_at_ms: _Optional[int] = ..., start_offsets: _Optional[_Iterable[int]] = ..., topic_id: _Optional[str] = ..., new_topic_runs: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class SourceReplay(_message.Message):
     __slots__ = ("number", "overwrites", "is_done", "replayed", "still_rejected")

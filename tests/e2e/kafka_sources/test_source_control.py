@@ -309,6 +309,10 @@ def test_a_timestamp_from_the_future_is_not_trusted_after_it_has_passed(granary,
         granary.define(source("ahead", topic, rest="AS SELECT *").replace("ahead_in", f"{name}_in"))
         assert granary.source("replay", name)["still_rejected"] == {"ahead": 2, "other": 3}[name]
     assert granary.numbers("ahead") == [100]
+    for name in ("ahead", "other"):
+        granary.source("delete", name)
+    granary.define(source("ahead", topic))
+    assert granary.numbers("ahead") == [100] and len(granary.rejected("ahead")) == 3
 
 
 def test_a_message_that_two_runs_have_rejected_is_replayed_once_and_replaces_no_write_in_between(granary, broker):
@@ -363,6 +367,33 @@ def test_no_older_message_brings_a_purged_record_back(granary, broker, cluster):
     broker.send(topic, events([20, 21]), timestamp=int(time.time() + 3_600) * 1_000)
     assert granary.numbers("erased")[8:] == [21] and granary.source("replay", "erased")["replayed"] == 0
     assert ["may be older than the purge" in it["reason"] for it in granary.rejected("erased")] == [True]
+
+
+def test_a_new_source_knows_the_purges_of_a_name_until_its_last_group_is_dropped(granary, broker, cluster):
+    def delete():
+        granary.source("delete", "migrated")
+        granary.run("feature-group", "delete", "migrated", "--yes")
+
+    broker.send(topic := broker.create_topic(), events([0, 1, 2]))
+    granary.define(group("migrated"))
+    granary.run("purge", "migrated", "--record=0", "--yes")
+    broker.send(topic, events([5]))
+    granary.define(source("migrated", topic))
+    assert granary.numbers("migrated") == [1, 2, 5]
+    delete()
+    granary.run("purge", "migrated", "--record=1", "--yes")
+    granary.define(group("migrated").replace("id Integral", "id String"))
+    # Only in the deleted group is this the record 2.
+    granary.run("purge", "migrated", "--record=02", "--yes")
+    granary.run("offline", "drop", "migrated", "--yes")
+    granary.define(source("migrated", topic))
+    assert granary.numbers("migrated") == [2, 5]
+    assert len([*cluster.directory.rglob("purged-records/migrated/*")]) == 3
+    delete()
+    granary.run("offline", "drop", "migrated", "--yes")
+    assert not any(cluster.directory.rglob("purged-records/migrated/*"))
+    granary.define(group("migrated"), source("migrated", topic))
+    assert granary.numbers("migrated") == [0, 1, 2, 5]
 
 
 def test_a_lost_list_of_purged_records_stops_the_source_and_a_displaced_list_does_not(granary, broker, cluster):

@@ -107,6 +107,7 @@ pub(super) fn changes_definitions(command: &Command) -> bool {
         | Command::RecordKeyUses(_)
         | Command::MarkViewReady(_)
         | Command::ChangeSource(_)
+        | Command::AddPurge(_)
         | Command::Batch(_) => false,
     }
 }

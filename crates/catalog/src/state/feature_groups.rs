@@ -89,6 +89,7 @@ impl CatalogState {
                     status: FeatureGroupStatus::Dropping,
                     ..FeatureGroup::clone(&group)
                 }));
+                self.forget_purges_unless_needed(&group.name);
             }
             (FeatureGroupStatus::Dropping, true) => {
                 self.groups_bytes -= message_len(&group);

@@ -69,6 +69,7 @@ impl CatalogState {
         });
         state.load_services(&wire.feature_services)?;
         state.load_sources(&wire.sources)?;
+        state.source_inheritance = Arc::new(wire.source_inheritance.clone().unwrap_or_default());
         state.policies = Arc::new(Policies::new(wire.policies_version, wire.policies.iter().cloned()));
         state.warehouse = (!wire.warehouse.is_empty()).then(|| WarehouseEntry {
             location: wire.warehouse.clone(),
@@ -140,6 +141,7 @@ impl CatalogView {
             next_feature_group: self.next_ids.feature_group,
             feature_services: self.services().map(|service| service.to_wire()).collect(),
             sources: self.sources().map(|source| (**source).clone()).collect(),
+            source_inheritance: Some((*self.source_inheritance).clone()).filter(|it| *it != Default::default()),
             key_revocations: self.key_states.revocations.clone(),
             key_expiries: self.key_states.expiries.clone(),
             key_uses: self.key_states.uses.clone(),

@@ -3,20 +3,21 @@
 use std::sync::Arc;
 
 use granary_proto::internal::change_source::Change;
-use granary_proto::internal::{AddPurge, DefineSource, DeleteGroup, DeleteSource};
+use granary_proto::internal::{AddPurge, DefineSource, DeleteGroup, DeleteSource, FormerTopic};
 use granary_proto::v1::{Source, SourceDefinition, SourceReplay, SourceRun, TimestampRange};
 use granary_types::names::check_no_other_case;
 use granary_types::rejected_messages::RejectedMessages;
 use granary_types::schedule::ViewInput;
-use granary_types::{Error, ErrorKind, Feature, FeatureGroup};
+use granary_types::{Error, ErrorKind, Feature, FeatureGroup, FeatureGroupStatus};
 use prost::Message;
 
 use super::feature_groups::new_group;
-use crate::sources::{SOURCE_PARTITIONS_MAX, unknown_source, writes_to};
+use crate::sources::{SOURCE_PARTITIONS_MAX, last_purge_ms, unknown_source, writes_to};
 use crate::{CatalogState, Error as CatalogError};
 
 /// Each source takes two threads and some connections in every consumer.
 const SOURCES_MAX: usize = 200;
+const FORMER_TOPICS_MAX: usize = 200;
 const DEFINITION_BYTES_MAX: usize = 64 << 10;
 
 impl CatalogState {
@@ -42,16 +43,32 @@ impl CatalogState {
     }
 
     /// Each purge must follow the last purge, so that the lists in the warehouse form one chain.
-    fn add_purge(&mut self, group: u32, AddPurge { purged_at_ms, previous_ms }: AddPurge) -> Result<(), Error> {
-        let is_of_group = |source: &Source| source.definition().feature_group_id == group;
-        let last_ms = self.sources.values().filter(|it| is_of_group(it)).map(|it| it.purged_at_ms).max();
-        if last_ms != Some(previous_ms) || purged_at_ms <= previous_ms {
+    pub(super) fn add_purge(&mut self, purge: &AddPurge) -> Result<(), Error> {
+        let AddPurge { feature_group: name, purged_at_ms, previous_ms } = purge;
+        if !self.keeps_purges(name) {
+            return Err(Error::new(ErrorKind::NotFound, format!("feature group {name:?} was dropped")));
+        }
+        if last_purge_ms(&self.source_inheritance, name) != *previous_ms || purged_at_ms <= previous_ms {
             return Err(Error::new(ErrorKind::Conflict, "the group was purged meanwhile, try again"));
         }
+        Arc::make_mut(&mut self.source_inheritance).last_purges.insert(name.to_ascii_lowercase(), *purged_at_ms);
+        let is_of_group = |source: &Source| source.definition().feature_group.eq_ignore_ascii_case(name);
         for source in Arc::make_mut(&mut self.sources).values_mut().filter(|it| is_of_group(it)).map(Arc::make_mut) {
-            (source.purged_at_ms, source.revision) = (purged_at_ms, source.revision + 1);
+            (source.purged_at_ms, source.revision) = (*purged_at_ms, source.revision + 1);
         }
         Ok(())
+    }
+
+    pub(super) fn forget_purges_unless_needed(&mut self, name: &str) {
+        if !self.keeps_purges(name) {
+            Arc::make_mut(&mut self.source_inheritance).last_purges.remove(&name.to_ascii_lowercase());
+        }
+    }
+
+    /// A group that is created again may read the same topic, so the purges of a name last until all its groups are dropped.
+    fn keeps_purges(&self, name: &str) -> bool {
+        let mut named = self.groups.values().filter(|it| it.name.eq_ignore_ascii_case(name));
+        named.any(|it| it.takes_sources() && it.status != FeatureGroupStatus::Dropping)
     }
 
     fn distrust_timestamps(&mut self, reader: &SourceDefinition, ranges: &[TimestampRange]) {
@@ -59,6 +76,27 @@ impl CatalogState {
         for source in sources.filter(|it| has_same_topic(it, reader)).map(Arc::make_mut) {
             source.untrusted_timestamps = TimestampRange::cover([&source.untrusted_timestamps, ranges].concat());
         }
+    }
+
+    /// What the present or the deleted sources of a topic have found.
+    fn untrusted_timestamps(&self, reader: &SourceDefinition) -> Vec<TimestampRange> {
+        let present = self.sources.values().find(|it| has_same_topic(it, reader)).map(|it| &it.untrusted_timestamps);
+        let former = self.source_inheritance.former_topics.iter().find(|it| is_topic_of(it, reader));
+        present.or(former.map(|it| &it.untrusted_timestamps)).cloned().unwrap_or_default()
+    }
+
+    fn remember_topic(&mut self, deleted: &Source) {
+        if deleted.untrusted_timestamps.is_empty() {
+            return;
+        }
+        let (topics, reader) = (&mut Arc::make_mut(&mut self.source_inheritance).former_topics, deleted.definition());
+        topics.retain(|it| !is_topic_of(it, reader));
+        topics.push(FormerTopic {
+            connection: reader.connection.clone(),
+            topic: reader.topic.clone(),
+            untrusted_timestamps: deleted.untrusted_timestamps.clone(),
+        });
+        topics.drain(..topics.len().saturating_sub(FORMER_TOPICS_MAX));
     }
 
     fn new_source(&mut self, command: &DefineSource, definition: SourceDefinition) -> Result<Source, Error> {
@@ -81,11 +119,9 @@ impl CatalogState {
         let declared_retention_seconds = group.offline.as_ref().map(|_| command.retention_seconds);
         let group = FeatureGroup { rejected_messages: Some(Arc::new(origin)), declared_retention_seconds, ..group };
         let group = self.add_group(Arc::new(group), create)?;
-        let sibling = self.sources.values().find(|it| it.definition().feature_group_id == definition.feature_group_id);
-        let of_topic = self.sources.values().find(|it| has_same_topic(it, &definition));
         Ok(Source {
-            purged_at_ms: sibling.map_or(0, |it| it.purged_at_ms),
-            untrusted_timestamps: of_topic.map(|it| it.untrusted_timestamps.clone()).unwrap_or_default(),
+            purged_at_ms: last_purge_ms(&self.source_inheritance, &definition.feature_group),
+            untrusted_timestamps: self.untrusted_timestamps(&definition),
             name: command.name.clone(),
             id: group.id.0,
             rejected_group: group.name.clone(),
@@ -125,7 +161,6 @@ impl CatalogState {
                 source.stop_reason.clone_from(&stop.reason);
                 source.lost_purge_ms = source.lost_purge_ms.max(stop.lost_purge_ms);
             }
-            Change::AddPurge(purge) => return self.add_purge(source.definition().feature_group_id, *purge),
             Change::DistrustTimestamps(change) => {
                 self.distrust_timestamps(source.definition(), &change.ranges);
                 return Ok(());
@@ -143,6 +178,7 @@ impl CatalogState {
         let source =
             Arc::make_mut(&mut changed.sources).remove(&command.name).ok_or_else(|| unknown_source(&command.name))?;
         changed.delete_group(&DeleteGroup { name: source.rejected_group.clone(), now_ms: command.now_ms })?;
+        changed.remember_topic(&source);
         *self = changed;
         Ok(())
     }
@@ -174,6 +210,10 @@ impl CatalogState {
 
 fn has_same_topic(source: &Source, other: &SourceDefinition) -> bool {
     (&source.definition().connection, &source.definition().topic) == (&other.connection, &other.topic)
+}
+
+fn is_topic_of(former: &FormerTopic, reader: &SourceDefinition) -> bool {
+    (&former.connection, &former.topic) == (&reader.connection, &reader.topic)
 }
 
 /// The offsets in the shards belong to one topic and one group.

@@ -7,7 +7,7 @@ use granary_catalog::{CatalogView, fetch_reports, source_status};
 use granary_proto::SourceStart;
 use granary_proto::internal::change_source::Change;
 use granary_proto::internal::meta_command::Command;
-use granary_proto::internal::{ChangeSource, DeleteSource, ProcessReport};
+use granary_proto::internal::{AddPurge, ChangeSource, DeleteSource, ProcessReport};
 use granary_proto::v1::{
     ReplaySourceRequest, ResetSourceRequest, Source, SourceDefinition, SourceReplay, SourceRun, SourceStatus,
 };
@@ -105,6 +105,14 @@ impl Router {
     pub async fn record_source_change(&self, source: u32, change: Change) -> Result<(), Error> {
         let command = Command::ChangeSource(ChangeSource { source, change: Some(change) });
         Box::pin(self.propose_change(command, done, |_| None)).await
+    }
+
+    /// Records in the catalog that a purge has stored the list of its records. It checks no permission.
+    ///
+    /// # Errors
+    /// `NotFound`; `Conflict` if another purge came first; `Unavailable` or `Unknown` if the meta group did not respond.
+    pub async fn record_purge(&self, purge: AddPurge) -> Result<(), Error> {
+        Box::pin(self.propose_change(Command::AddPurge(purge), done, |_| None)).await
     }
 
     /// The catalog with every change that was acknowledged before this call.
