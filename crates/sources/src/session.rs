@@ -11,7 +11,7 @@ use granary_proto::v1::{Source, SourceDefinition, SourceRun, TimestampRange};
 use granary_router::SourceWrite;
 use granary_runtime::Backoff;
 use granary_types::{Error, ErrorKind};
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, mpsc};
 
 use crate::claim::Claim;
 use crate::dating::Dating;
@@ -93,7 +93,33 @@ impl<'a> Session<'a> {
         runner.status.lock().buffer = Arc::downgrade(&buffer);
         let reader =
             Reader { runtime, encoder: Arc::clone(&self.encoder), claim: Arc::clone(&self.claim), buffer, progress };
-        let mut pieces = reader.start(move || Partitions::open(&connection, &group, &topic, starts))?;
+        let read = reader.start(move || Partitions::open(&connection, &group, &topic, starts))?;
+        let (sender, confirmed) = mpsc::unbounded_channel();
+        tokio::select! {
+            Err(halt) = self.confirm_definitions(read, sender) => Err(halt),
+            halt = self.write_pieces(confirmed) => halt,
+        }
+    }
+
+    /// Passes on the pieces whose definitions were still current after their messages were read. So a message that is produced after
+    /// a change never meets the earlier definitions. The reader's buffer bounds both channels.
+    async fn confirm_definitions(
+        &self,
+        mut read: mpsc::UnboundedReceiver<Result<Piece, Halt>>,
+        confirmed: mpsc::UnboundedSender<Result<Piece, Halt>>,
+    ) -> Result<(), Halt> {
+        let mut pieces = Vec::new();
+        while read.recv_many(&mut pieces, usize::MAX).await > 0 {
+            let catalog = self.runner.context.router.current_catalog().await?;
+            if !self.runner.has_definitions(&catalog, &self.encoder.definitions) {
+                return Err(Halt::Changed);
+            }
+            pieces.drain(..).for_each(|piece| drop(confirmed.send(piece)));
+        }
+        Ok(())
+    }
+
+    async fn write_pieces(&self, mut pieces: mpsc::UnboundedReceiver<Result<Piece, Halt>>) -> Result<Infallible, Halt> {
         loop {
             let ended = || Error::new(ErrorKind::Internal, "the reader has ended, which is a bug");
             let (mut piece, mut halt) = (pieces.recv().await.ok_or_else(ended)??, None);
@@ -109,13 +135,6 @@ impl<'a> Session<'a> {
 
     async fn write_piece(&self, mut piece: Piece) -> Result<(), Halt> {
         let runner = self.runner;
-        // A message may only seem bad, because this process has not heard yet of the feature that was added for it.
-        if piece.messages.iter().any(Option::is_none)
-            && let Ok(catalog) = runner.context.router.current_catalog().await
-            && !runner.has_definitions(&catalog, &self.encoder.definitions)
-        {
-            return Err(Halt::Changed);
-        }
         self.distrust(&piece.future_timestamps).await?;
         self.skip_purged(&mut piece).await?;
         self.store_fingerprints(&piece).await?;

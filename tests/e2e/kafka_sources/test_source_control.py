@@ -14,7 +14,7 @@ from confluent_kafka.admin import NewPartitions
 from brokers import Gateway, write_connections
 from restores import CONFLICT, IN_USE, INVALID, time_text
 from secured import TIME, Cluster
-from servers import wait_until
+from servers import paused, wait_until
 from source_commands import PATIENCE, Commands, source
 
 FORBIDDEN = 6
@@ -431,6 +431,23 @@ def test_too_many_rejected_messages_stop_the_source_and_none_is_lost(granary, br
     assert granary.source("replay", "wrong")["replayed"] > 500
     granary.source("resume", "wrong")
     assert granary.numbers("wrong") == list(range(1_200)) and granary.rejected("wrong") == []
+
+
+def test_a_message_has_the_feature_that_was_added_before_it(broker, tmp_path):
+    """The consumer wakes up to the new catalog and to the response of a long fetch at the same time. A wide group makes the catalog slower."""
+    prod = {"brokers": [broker.address], 'librdkafka."fetch.wait.max.ms"': "5000"}
+    settings = {"cluster.shards": 1, "kafka.connections": write_connections(tmp_path / "connections.toml", prod=prod)}
+    with Cluster(tmp_path, [*Cluster.ROLES, "consumer"]) as cluster:
+        granary, topic = Commands(cluster.start(cluster.authentication | settings)), broker.create_topic()
+        wide = f"CREATE FEATURE GROUP wide (id Integral KEY, {', '.join(f'f{n} Integral' for n in range(2_000))})"
+        granary.define(wide, group("added"), source("added", topic, rest="AS SELECT *"))
+        for n in range(8):
+            granary.wait("added")
+            with paused(*cluster.of("consumer")):
+                granary.run("feature-group", "update", "added", f"--feature=f{n}:Integral")
+                broker.send(topic, events([n], **{f"f{n}": 1}))
+        granary.wait("added")
+        assert [row.get(f"f{row['n']}") for row in granary.sql("SELECT * FROM added")] == [1] * 8
 
 
 def test_files_describe_a_source(granary, tmp_path):
