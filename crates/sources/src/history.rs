@@ -32,8 +32,6 @@ pub(crate) struct Rivals {
     pub(crate) last_stamp_us: i64,
     /// Whether a rival came after the message: by its offset if it is from the same partition, and otherwise by its stamp.
     pub(crate) is_any_later: bool,
-    /// Whether a later run has written the message itself.
-    pub(crate) has_message: bool,
 }
 
 /// A load has the write stamps of its beginning, and the table has its rows only at its end.
@@ -67,22 +65,52 @@ pub(crate) async fn rivals(
     writes: &[Candidate<'_>],
 ) -> Result<Vec<Rivals>, Error> {
     let mut rivals = vec![Rivals::default(); writes.len()];
-    let response = QueryClient::new(service.clone()).sql(SqlRequest { sql: query(group, writes) }).await;
-    let mut messages = response.map_err(|status| failure(status.message()))?.into_inner();
-    while let Some(message) = messages.message().await.map_err(|status| failure(status.message()))? {
-        for batch in StreamReader::try_new(&message.ipc[..], None).map_err(failure)? {
-            let batch: RecordBatch = batch.map_err(failure)?;
-            let [indexes, stamps, later, own] = [0, 1, 2, 3].map(|it| batch.column(it).as_primitive::<Int64Type>());
-            for row in 0..batch.num_rows() {
-                rivals[indexes.value(row) as usize] = Rivals {
-                    last_stamp_us: stamps.value(row) / 1_000,
-                    is_any_later: later.value(row) > 0,
-                    has_message: own.value(row) > 0,
-                };
-            }
+    for batch in run(service, query(group, writes)).await? {
+        let [indexes, stamps, later] = [0, 1, 2].map(|it| batch.column(it).as_primitive::<Int64Type>());
+        for row in 0..batch.num_rows() {
+            rivals[indexes.value(row) as usize] =
+                Rivals { last_stamp_us: stamps.value(row) / 1_000, is_any_later: later.value(row) > 0 };
         }
     }
     Ok(rivals)
+}
+
+/// Whether a later run has written the message of each write. Only the write id tells, because that run's definition may have given the
+/// message another record or event time.
+pub(crate) async fn written_by_later_runs(
+    service: &Channel,
+    group: &FeatureGroup,
+    writes: &[Candidate<'_>],
+) -> Result<Vec<bool>, Error> {
+    let ids = Vec::from_iter(writes.iter().map(|it| format!("{:032x}", it.write.id.0)));
+    let Some(first) = ids.iter().min() else { return Ok(Vec::new()) };
+    let row = |(index, (id, it)): (usize, (&String, &Candidate<'_>))| {
+        format!("({index}, '{id}', '{:04x}')", *it.runs.end() as u16)
+    };
+    let sql = format!(
+        r#"SELECT DISTINCT m.number FROM "{}" h JOIN (VALUES {}) m (number, id, last_run)
+             ON substr(h.granary_write_id, 13) = substr(m.id, 13)
+           WHERE h.granary_write_id BETWEEN '{first}' AND '{first:.8}g' AND h.granary_operation IN ('put', 'delete')
+             AND h.granary_write_id > m.id AND substr(h.granary_write_id, 9, 4) <= m.last_run"#,
+        group.name,
+        Vec::from_iter(ids.iter().zip(writes).enumerate().map(row)).join(", "),
+    );
+    let mut is_written = vec![false; writes.len()];
+    for batch in run(service, sql).await? {
+        batch.column(0).as_primitive::<Int64Type>().values().iter().for_each(|it| is_written[*it as usize] = true);
+    }
+    Ok(is_written)
+}
+
+async fn run(service: &Channel, sql: String) -> Result<Vec<RecordBatch>, Error> {
+    let response = QueryClient::new(service.clone()).sql(SqlRequest { sql }).await;
+    let (mut messages, mut batches) = (response.map_err(|status| failure(status.message()))?.into_inner(), Vec::new());
+    while let Some(message) = messages.message().await.map_err(|status| failure(status.message()))? {
+        for batch in StreamReader::try_new(&message.ipc[..], None).map_err(failure)? {
+            batches.push(batch.map_err(failure)?);
+        }
+    }
+    Ok(batches)
 }
 
 /// A write id has 8 digits for the source, 4 for the run, 4 for the partition and 16 for the offset. In a topic that may have been created
@@ -121,8 +149,7 @@ fn query(group: &FeatureGroup, writes: &[Candidate<'_>]) -> String {
              count(*) FILTER (WHERE
                CASE WHEN {of_partition} AND {of_topic} THEN {offset} > {own_offset}
                     WHEN {of_partition} AND h.granary_write_id < m.id AND {offset} < {own_offset} THEN false
-                    ELSE h.granary_write_stamp / 1000 > m.time_us END) AS later,
-             count(*) FILTER (WHERE {of_partition} AND {of_topic} AND h.granary_write_id > m.id AND {offset} = {own_offset}) AS own
+                    ELSE h.granary_write_stamp / 1000 > m.time_us END) AS later
            FROM "{}" h JOIN (VALUES {rows}) m (number, record, micros, nanos, id, time_us, first_run, last_run)
              ON h."{name}" = m.record
            WHERE h."{name}" IN ({keys}) AND h.granary_operation IN ('put', 'delete', 'reset') AND {competes}

@@ -34,6 +34,8 @@ const PARTITION: u32 = u32::MAX;
 /// Each round makes the compactor commit to the table, so rounds are large.
 const ROUND_MESSAGES: usize = 4_096;
 const ROUND_BYTES: usize = 8 << 20;
+/// No key narrows the search for write ids, so each query reads all that the source has written since.
+const IDS_PER_QUERY: usize = 512;
 const RETRY_PAUSE: Duration = Duration::from_secs(1);
 const BACKUP_TIMEOUT: Duration = Duration::from_secs(60);
 const FETCH_TIMEOUT: Duration = Duration::from_secs(10);
@@ -198,14 +200,14 @@ impl<'a> Replay<'a> {
         let candidates = self.candidates(round).into_iter().enumerate();
         let (indexes, earlier): (Vec<_>, Vec<_>) =
             candidates.filter(|(index, it)| ids[*index].run < *it.runs.end()).unzip();
-        let (rivals, run) = (self.rivals(&earlier).await, self.source().run());
+        let (is_written, run) = (self.written_by_later_runs(&earlier).await, self.source().run());
         let mut decisions = vec![None; ids.len()];
         for (number, (index, candidate)) in indexes.into_iter().zip(earlier).enumerate() {
             let start = run.start_offsets.get(ids[index].partition as usize).copied().unwrap_or(0);
             let is_read_again = candidate.runs.contains(&run.number) && ids[index].offset >= start;
-            decisions[index] = match &rivals {
+            decisions[index] = match &is_written {
                 Err(error) => Some(Err(error.clone())),
-                Ok(rivals) if rivals[number].has_message => Some(Ok(())),
+                Ok(is_written) if is_written[number] => Some(Ok(())),
                 Ok(_) => is_read_again.then(|| Err(Error::invalid(READ_AGAIN))),
             };
         }
@@ -291,15 +293,33 @@ impl<'a> Replay<'a> {
             return Ok(vec![Rivals::default(); writes.len()]);
         }
         history::check_no_load(service, group).await?;
-        if self.table_error.is_none() {
-            self.table_error = history::wait_for_table(service, group).await.err();
-        }
-        self.table_error.clone().map_or(Ok(()), Err)?;
+        self.wait_for_table().await?;
         let mut rivals = Vec::with_capacity(writes.len());
         for writes in writes.chunks(RECORDS_PER_READ) {
             rivals.extend(history::rivals(service, group, writes).await?);
         }
         Ok(rivals)
+    }
+
+    async fn written_by_later_runs(&mut self, writes: &[Candidate<'_>]) -> Result<Vec<bool>, Error> {
+        let (service, group) = (&self.session.runner.context.query_service, &self.session.encoder.definitions.group);
+        if group.offline.is_none() || writes.is_empty() {
+            return Ok(vec![false; writes.len()]);
+        }
+        self.wait_for_table().await?;
+        let mut is_written = Vec::with_capacity(writes.len());
+        for writes in writes.chunks(IDS_PER_QUERY) {
+            is_written.extend(history::written_by_later_runs(service, group, writes).await?);
+        }
+        Ok(is_written)
+    }
+
+    async fn wait_for_table(&mut self) -> Result<(), Error> {
+        if self.table_error.is_none() {
+            self.table_error =
+                history::wait_for_table(&self.session.runner.context.query_service, self.group()).await.err();
+        }
+        self.table_error.clone().map_or(Ok(()), Err)
     }
 
     /// Whether a write replaces an online version that the table does not have, and that this replay has not written itself.

@@ -273,6 +273,20 @@ def test_a_replay_writes_the_messages_of_a_deleted_topic_first(granary, broker):
     assert granary.source("replay", "renewed")["replayed"] == 2 and history(granary, "renewed") == [0, 5]
 
 
+def test_a_replay_finds_the_messages_that_a_later_run_has_written_with_other_keys(granary, broker):
+    """There are more messages than one query takes."""
+    broker.send(topic := broker.create_topic(), events(range(600), note="new"))
+    granary.define(group("rekeyed"), source("rekeyed", topic, rest="WITH (max_rejected = 1000)"))
+    granary.wait("rekeyed")
+    granary.define(source("rekeyed", topic, rest="AS SELECT * WHERE n <> 550"))
+    granary.source("reset", "rekeyed", "--start=beginning")
+    granary.wait("rekeyed")
+    granary.source("reset", "rekeyed", "--start=end")
+    granary.define(source("rekeyed", topic, rest="AS SELECT n + 10 AS id, at, n"))
+    granary.source("replay", "rekeyed")
+    assert granary.numbers("rekeyed") == [*range(600)] and granary.rejected("rekeyed") == []
+
+
 def test_a_reset_does_not_take_a_slow_broker_for_a_new_topic(granary, broker, cluster):
     if "GRANARY_BROKERS" in os.environ:
         pytest.skip("the source must find no ids of topics")
