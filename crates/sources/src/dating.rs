@@ -2,8 +2,6 @@
 
 use granary_proto::v1::Source;
 
-use crate::kafka::Message;
-
 /// A timestamp that is further ahead of the consumer's clock does not say when its message was produced.
 const CLOCK_SKEW_MS: i64 = 10_000;
 
@@ -16,10 +14,10 @@ pub(crate) struct Dating {
 }
 
 impl Dating {
-    pub(crate) fn of(message: &Message, read_ms: i64, source: &Source) -> Self {
+    pub(crate) fn of(timestamp_ms: Option<i64>, read_ms: i64, source: &Source) -> Self {
         Self {
-            latest_ms: message.timestamp_ms.unwrap_or(i64::MAX).min(read_ms),
-            trusted_ms: message.timestamp_ms.filter(|it| !is_in_future(*it, read_ms) && !source.distrusts(*it)),
+            latest_ms: timestamp_ms.unwrap_or(i64::MAX).min(read_ms),
+            trusted_ms: timestamp_ms.filter(|it| !is_in_future(*it, read_ms) && !source.distrusts(*it)),
         }
     }
 

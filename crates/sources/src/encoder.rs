@@ -5,7 +5,7 @@ use std::sync::Arc;
 use granary_proto::internal::SourceOffset;
 use granary_proto::v1::Source;
 use granary_router::{Router, SourceWrite};
-use granary_types::{Error, ErrorKind, FeatureGroup, WriteKind};
+use granary_types::{Error, ErrorKind, FeatureGroup, RecordIdentifier, WriteKind};
 use tokio::runtime::Handle;
 
 use crate::Connection;
@@ -73,6 +73,11 @@ impl Encoder {
         let values = values.iter().map(|value| value.as_ref().map(Option::as_ref).map_err(Error::clone));
         let records = self.mapping.map(messages.iter().zip(values)).into_iter().enumerate();
         Ok(records.map(|(index, record)| record?.map(|record| self.write(record, place(index))).transpose()).collect())
+    }
+
+    /// The record of a message that may not fit otherwise; `None` if its key cannot be read. Blocks.
+    pub(crate) fn record_of(&self, message: &Message) -> Option<RecordIdentifier> {
+        self.mapping.record_of(message, &self.json_of(message).ok()??)
     }
 
     fn json_of<'a>(&self, message: &'a Message) -> Outcome<Json<'a>> {

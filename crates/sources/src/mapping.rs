@@ -10,8 +10,11 @@ use granary_proto::convert::expression_from_wire;
 use granary_proto::v1::{self, SourceDefinition};
 use granary_row::Cells;
 use granary_row::columns::Column;
+use granary_types::composite_key::join_parts;
 use granary_types::record::RawValue;
-use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureType, FeatureValue, Scalar, WriteKind};
+use granary_types::{
+    Error, EventTime, Feature, FeatureGroup, FeatureType, FeatureValue, RecordIdentifier, Scalar, WriteKind,
+};
 
 use crate::format::Json;
 use crate::format::debezium::{self, Change};
@@ -137,13 +140,34 @@ impl Mapping {
         &'a self,
         messages: impl Iterator<Item = (&'json Message, Outcome<&'json Json<'json>>)>,
     ) -> Vec<Outcome<Record<'a>>> {
-        let parse = |(message, json): (_, Outcome<_>)| json?.map(|json| self.parse(message, json)).transpose();
+        let parse = |(message, json): (_, Outcome<_>)| json?.map(|json| self.parse(message, json, true)).transpose();
         let mut rows: Vec<Outcome<Row<'_, '_>>> = messages.map(parse).collect();
         if let Some(filter) = &self.filter {
             let passes = Some(RawValue::from(true));
             self.evaluate(filter, &mut rows, true, |_, value| Ok(value == passes));
         }
-        for (feature, output) in &self.outputs {
+        self.add_values(self.outputs.iter(), rows)
+    }
+
+    /// Maps only the key of a message, and ignores what else is wrong with the message.
+    pub(crate) fn record_of(&self, message: &Message, json: &Json<'_>) -> Option<RecordIdentifier> {
+        let (group, row) = (&self.group, self.parse(message, json, false).ok()?);
+        let keys = self.outputs.iter().filter(|(feature, _)| group.is_key(feature.ordinal));
+        let (_, values) = self.add_values(keys, vec![Ok(Some(row))]).pop()?.ok()??;
+        let text_of = |feature: &Feature| {
+            let (_, value) = values.iter().find(|(name, _)| *name == feature.name)?;
+            FeatureValue::of(feature, value.clone()).ok()?.text()
+        };
+        let of_parts = || Some(join_parts(group.key_features().map(text_of).collect::<Option<Vec<_>>>()?));
+        group.parse_identifier(text_of(group.record_identifier_feature()).or_else(of_parts)?).ok()
+    }
+
+    fn add_values<'a>(
+        &self,
+        outputs: impl Iterator<Item = &'a (Feature, Output)>,
+        mut rows: Vec<Outcome<Row<'a, '_>>>,
+    ) -> Vec<Outcome<Record<'a>>> {
+        for (feature, output) in outputs {
             let is_in_deletes = self.group.is_key_or_event_time(feature.ordinal);
             let add = |row: &mut Row<'a, '_>, value: Option<RawValue>| {
                 row.record.1.extend(self.convert(feature, value)?.map(|value| (feature.name.as_str(), value)));
@@ -160,18 +184,24 @@ impl Mapping {
         rows.into_iter().map(|row| Ok(row?.map(|row| row.record))).collect()
     }
 
-    fn parse<'a, 'json>(&self, message: &Message, json: &'json Json<'json>) -> Result<Row<'a, 'json>, Error> {
+    /// Unless `checks_fields`, unknown fields are not refused, and absent fields are not counted.
+    fn parse<'a, 'json>(
+        &self,
+        message: &Message,
+        json: &'json Json<'json>,
+        checks_fields: bool,
+    ) -> Result<Row<'a, 'json>, Error> {
         let change = if self.is_debezium {
             Change::parse(&json.text)?
         } else {
             Change { is_delete: false, row: &json.text, changed_at_us: None }
         };
-        let mut slots = vec![None; self.inputs.len()];
-        self.fields.find(change.row, self.rejects_unknown_fields && !change.is_delete, &mut slots)?;
+        let (mut slots, checks_fields) = (vec![None; self.inputs.len()], checks_fields && !change.is_delete);
+        self.fields.find(change.row, self.rejects_unknown_fields && checks_fields, &mut slots)?;
         for (input, slot) in self.inputs.iter().zip(&mut slots) {
             if input.is_metadata {
                 *slot = metadata(&input.name, message, &change)?.map(Into::into);
-            } else if !change.is_delete {
+            } else if checks_fields {
                 input
                     .absences
                     .store(if slot.is_some() { 0 } else { input.absences.load(Relaxed).saturating_add(1) }, Relaxed);

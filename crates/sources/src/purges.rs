@@ -8,7 +8,7 @@ use std::time::Duration;
 use granary_proto::v1::jobs_client::JobsClient;
 use granary_proto::v1::{ListPurgedRecordsRequest, PurgedRecords, Source};
 use granary_transport::Channel;
-use granary_types::{Error, ErrorKind, Write};
+use granary_types::{Error, ErrorKind, RecordIdentifier};
 use tokio::sync::OnceCell;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -53,18 +53,18 @@ impl Purges {
     ///
     /// # Errors
     /// `Failed` if the query service fails; `LostPurge` if the answer may be in a lost list.
-    pub(crate) async fn judge(&self, write: &Write, message: Dating) -> Result<Verdict, Halt> {
-        Ok(if self.has_purged(write, message.latest_ms).await? {
+    pub(crate) async fn judge(&self, record: &RecordIdentifier, message: Dating) -> Result<Verdict, Halt> {
+        Ok(if self.has_purged(record, message.latest_ms).await? {
             Verdict::Purged
-        } else if message.trusted_ms.is_none() && self.has_purged(write, 0).await? {
+        } else if message.trusted_ms.is_none() && self.has_purged(record, 0).await? {
             Verdict::InDoubt(Error::invalid(IN_DOUBT))
         } else {
             Verdict::New
         })
     }
 
-    /// Whether the record of a write was purged after a time.
-    async fn has_purged(&self, write: &Write, after_ms: i64) -> Result<bool, Halt> {
+    /// Whether a record was purged after a time.
+    async fn has_purged(&self, record: &RecordIdentifier, after_ms: i64) -> Result<bool, Halt> {
         let after_ms = after_ms.max(0).cast_unsigned();
         if after_ms >= self.source.purged_at_ms {
             return Ok(false);
@@ -73,7 +73,7 @@ impl Purges {
         if *lost_ms > after_ms.max(self.source.lost_purge_ms) {
             return Err(Halt::LostPurge(*lost_ms));
         }
-        let hash = xxh3_64(write.record.as_bytes());
+        let hash = xxh3_64(record.as_bytes());
         let later = records.partition_point(|it| *it <= (hash, after_ms));
         Ok(records.get(later).is_some_and(|(other, _)| *other == hash))
     }

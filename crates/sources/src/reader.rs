@@ -7,7 +7,7 @@ use std::time::Duration;
 use granary_proto::internal::{MessageFingerprint, PartitionProgress, SourceOffset};
 use granary_router::SourceWrite;
 use granary_runtime::Runtime;
-use granary_types::{Error, ErrorKind, WriteKind};
+use granary_types::{Error, ErrorKind, RecordIdentifier, WriteKind};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::claim::Claim;
@@ -33,8 +33,8 @@ const RECHECK_MESSAGES_MAX: usize = 100_000;
 pub(crate) struct Piece {
     /// One for each message that is not skipped.
     pub(crate) writes: Vec<SourceWrite>,
-    /// The message of each write; `None` if the write is that of a rejected message.
-    pub(crate) messages: Vec<Option<Message>>,
+    /// The message of each write.
+    pub(crate) messages: Vec<Origin>,
     pub(crate) skipped: usize,
     /// What holds once the writes are taken, with the timestamp of the last message.
     pub(crate) progress: BTreeMap<u32, (PartitionProgress, Option<i64>)>,
@@ -43,6 +43,21 @@ pub(crate) struct Piece {
     /// Also those of skipped messages, in milliseconds since the Unix epoch.
     pub(crate) future_timestamps: Vec<i64>,
     permits: Vec<OwnedSemaphorePermit>,
+}
+
+/// The message that a write is made of.
+#[derive(Debug)]
+pub(crate) enum Origin {
+    /// The write goes to the source's group.
+    Fitting(Message),
+    /// The write goes to the rejected messages. The record is only known if a purge may concern the message, and its key can be read.
+    Rejected { record: Option<RecordIdentifier>, timestamp_ms: Option<i64> },
+}
+
+impl Origin {
+    pub(crate) fn is_rejected(&self) -> bool {
+        matches!(self, Self::Rejected { .. })
+    }
 }
 
 impl Piece {
@@ -155,7 +170,7 @@ impl Reader {
                 Ok(None) => piece.skipped += 1,
                 Ok(Some(write)) => {
                     piece.writes.push(write);
-                    piece.messages.push(Some(message));
+                    piece.messages.push(Origin::Fitting(message));
                 }
                 Err(reason) => {
                     piece.writes.push(reject(
@@ -165,7 +180,11 @@ impl Reader {
                         &reason,
                         self.runtime.now_micros(),
                     )?);
-                    piece.messages.push(None);
+                    let (purged_at_ms, timestamp_ms) =
+                        (self.encoder.definitions.source.purged_at_ms, message.timestamp_ms);
+                    let is_before_purge = timestamp_ms.is_some_and(|it| it < purged_at_ms.cast_signed());
+                    let record = is_before_purge.then(|| self.encoder.record_of(&message)).flatten();
+                    piece.messages.push(Origin::Rejected { record, timestamp_ms });
                 }
             }
         }

@@ -272,7 +272,7 @@ impl<'a> Replay<'a> {
     async fn check_purges(&self, round: &Round<'_>) -> Result<Vec<Decision>, Halt> {
         let (source, mut decisions) = (self.session.current_source(), Vec::new());
         for (write, message) in round.pending() {
-            match self.session.encoder.purges.judge(write, dating(message, &source)).await {
+            match self.session.encoder.purges.judge(&write.record, dating(message, &source)).await {
                 Ok(Verdict::Purged) => decisions.push(Some(Ok(()))),
                 Ok(Verdict::InDoubt(reason)) if !self.result.overwrites => decisions.push(Some(Err(reason))),
                 Ok(Verdict::New | Verdict::InDoubt(_)) => decisions.push(None),
@@ -407,7 +407,7 @@ impl Round<'_> {
 }
 
 fn dating(message: &Copies, source: &Source) -> Dating {
-    Dating::of(&message.last().message, message.first_rejected_ms(), source)
+    Dating::of(message.last().message.timestamp_ms, message.first_rejected_ms(), source)
 }
 
 /// Whether a forgotten delete of a record may be later than a message, and would be undone by the message's write.

@@ -18,7 +18,7 @@ use crate::kafka::connection::Connection;
 use crate::kafka::member::{Member, Sample};
 use crate::lag::PartitionLag;
 use crate::metrics::Metrics;
-use crate::reader::{BUFFER_BYTES, Piece};
+use crate::reader::{BUFFER_BYTES, Origin, Piece};
 
 #[derive(Debug)]
 pub(crate) struct Runner {
@@ -171,7 +171,7 @@ impl Status {
         }
         (self.problem, self.absent_fields) = (None, absent_fields);
         let mut most = 0;
-        for is_rejected in piece.messages.iter().map(Option::is_none) {
+        for is_rejected in piece.messages.iter().map(Origin::is_rejected) {
             self.recent.push_back(is_rejected);
             let is_full = self.recent.len() > SourceDefinition::RECENT_MESSAGES as usize;
             self.recently_rejected += u32::from(is_rejected);

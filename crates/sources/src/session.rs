@@ -20,7 +20,7 @@ use crate::halt::Halt;
 use crate::kafka::member::Sample;
 use crate::kafka::partitions::Partitions;
 use crate::purges::Verdict;
-use crate::reader::{BUFFER_BYTES, Piece, Reader, check_last_messages, reject};
+use crate::reader::{BUFFER_BYTES, Origin, Piece, Reader, check_last_messages, reject};
 use crate::runner::Runner;
 use crate::start::{check_partition_count, fix_start};
 
@@ -140,16 +140,11 @@ impl<'a> Session<'a> {
         self.store_fingerprints(&piece).await?;
         self.write(&mut piece.writes).await?;
         let mut refused = Vec::new();
-        for (write, message) in piece.writes.iter().zip(&mut piece.messages) {
+        for (write, origin) in piece.writes.iter().zip(&mut piece.messages) {
             if let Some(Err(reason)) = &write.outcome {
-                let message = message.take().ok_or_else(|| reason.clone())?;
-                refused.push(reject(
-                    &self.encoder,
-                    &self.claim,
-                    &message,
-                    reason,
-                    runner.context.runtime.now_micros(),
-                )?);
+                let Origin::Fitting(message) = origin else { return Err(reason.clone().into()) };
+                refused.push(reject(&self.encoder, &self.claim, message, reason, runner.context.runtime.now_micros())?);
+                *origin = Origin::Rejected { record: None, timestamp_ms: message.timestamp_ms };
             }
         }
         self.write(&mut refused).await?;
@@ -188,11 +183,16 @@ impl<'a> Session<'a> {
         // A clock that is behind must not make a new message older than a purge.
         let now_ms = self.runner.context.runtime.now_millis().max(self.source().purged_at_ms).cast_signed();
         let (source, mut is_kept) = (self.current_source(), vec![true; piece.writes.len()]);
-        for ((write, message), is_kept) in piece.writes.iter_mut().zip(&piece.messages).zip(&mut is_kept) {
-            let Some(message) = message else { continue };
-            match self.encoder.purges.judge(write.write(), Dating::of(message, now_ms, &source)).await? {
+        for ((write, origin), is_kept) in piece.writes.iter_mut().zip(&piece.messages).zip(&mut is_kept) {
+            let (record, timestamp_ms) = match origin {
+                Origin::Fitting(message) => (&write.write().record, message.timestamp_ms),
+                Origin::Rejected { record: Some(record), timestamp_ms } => (record, *timestamp_ms),
+                Origin::Rejected { record: None, .. } => continue,
+            };
+            match self.encoder.purges.judge(record, Dating::of(timestamp_ms, now_ms, &source)).await? {
                 Verdict::New => {}
                 Verdict::Purged => *is_kept = false,
+                Verdict::InDoubt(_) if origin.is_rejected() => {}
                 Verdict::InDoubt(reason) => write.outcome = Some(Err(reason)),
             }
         }
@@ -224,7 +224,7 @@ impl<'a> Session<'a> {
 
     /// Counts a piece that is written.
     fn record(&self, piece: &Piece) -> Result<(), Halt> {
-        let (source, rejected) = (self.source(), piece.messages.iter().filter(|it| it.is_none()).count());
+        let (source, rejected) = (self.source(), piece.messages.iter().filter(|it| it.is_rejected()).count());
         for (outcome, count) in
             [("written", piece.messages.len() - rejected), ("rejected", rejected), ("skipped", piece.skipped)]
         {

@@ -383,6 +383,15 @@ def test_no_older_message_brings_a_purged_record_back(granary, broker, cluster):
     assert ["may be older than the purge" in it["reason"] for it in granary.rejected("erased")] == [True]
 
 
+def test_a_bad_message_of_a_purged_record_is_not_stored(granary, broker):
+    faults = [{"n": 9}, {"n": "many"}, {"at": "never"}, {"note": "new"}]
+    broker.send(topic := broker.create_topic(), [{"id": id, "shop": "a|b", "at": TIME} | it for id in (0, 1) for it in faults])
+    granary.define("CREATE FEATURE GROUP spoilt (id Integral KEY, shop String KEY, at Timestamp EVENT TIME, n Integral) EXPECT (n <= 8 else refuse)")
+    granary.run("purge", "spoilt", r"--record=0|a\|b", "--yes")
+    granary.define(source("spoilt", topic))
+    assert granary.numbers("spoilt") == [] and [it["offset"] for it in granary.rejected("spoilt")] == [4, 5, 6, 7]
+
+
 def test_a_new_source_knows_the_purges_of_a_name_until_its_last_group_is_dropped(granary, broker, cluster):
     def delete():
         granary.source("delete", "migrated")
