@@ -59,16 +59,16 @@ pub(crate) fn restored_catalog(
     Ok((catalog, notes))
 }
 
-/// Stops each source that was reset after the time up to which the restored shards are complete, because that source would not read
-/// the messages again that it had written in between. Returns a line for each such source.
-pub(crate) fn stop_reset_sources(catalog: &mut Catalog, complete_at_ms: u64) -> Vec<String> {
+/// Stops each source that got its start after the time up to which the restored shards are complete. That source would not read the
+/// messages again that it, or a source before it, had written in between. Returns a line for each such source.
+pub(crate) fn stop_later_sources(catalog: &mut Catalog, complete_at_ms: u64) -> Vec<String> {
     let mut notes = Vec::new();
-    for source in catalog.sources.iter_mut().filter(|it| it.run().number > 1) {
+    for source in catalog.sources.iter_mut().filter(|it| it.run().number > 1 || it.run().start != "beginning") {
         if source.run().requested_at_ms >= complete_at_ms {
             let moment = EventTime::from_micros(complete_at_ms.cast_signed() * 1_000).unwrap_or(EventTime::MIN);
             source.stop_reason = format!(
-                "the source was reset after the restored moment {moment}, so messages from before the reset may be missing: reset it \
-                 to an earlier start, or resume it at the start of that reset"
+                "the source was created or reset after the restored moment {moment}, so messages from before its start may be missing: \
+                 reset the source to an earlier start, or resume the source at its start"
             );
             notes.push(format!("{}: {}", source.name, source.stop_reason));
         }

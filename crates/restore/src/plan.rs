@@ -8,7 +8,7 @@ use granary_offline_store::Warehouse;
 use granary_proto::internal::Catalog;
 use granary_types::{ClusterId, Error, ErrorKind, StreamId};
 
-use crate::definitions::{restored_catalog, stop_reset_sources, untrusted_groups, untrusted_note};
+use crate::definitions::{restored_catalog, stop_later_sources, untrusted_groups, untrusted_note};
 use crate::{Mode, Request, Source, unfinished_jobs};
 
 /// What the shards are filled from.
@@ -82,7 +82,7 @@ impl Plan {
         let complete_at_ms =
             points().map(|point| point.complete_at_ms).chain(at.map(|at| at.0 / 1_000_000)).min().unwrap_or(0);
         let (mut restored_catalog, mut notes) = restored_catalog(request, &catalog, at_end.as_deref())?;
-        notes.extend(stop_reset_sources(&mut restored_catalog, complete_at_ms));
+        notes.extend(stop_later_sources(&mut restored_catalog, complete_at_ms));
         let untrusted_groups =
             untrusted_groups(&CatalogView::from_wire(&restored_catalog)?, at_end.as_deref().filter(|_| was_frozen));
         notes.extend(untrusted_groups.iter().map(String::as_str).map(untrusted_note));

@@ -196,10 +196,16 @@ def test_a_restore_to_other_shards_reads_the_lost_messages_again(story):
     story.site = new
 
 
-def test_a_clone_of_a_time_before_a_reset_stops_the_source(story):
+def test_a_clone_of_a_time_before_a_start_stops_the_source(story):
     old, clone = story.site, story.sites("clone", lake="staging", nodes=1, settings=story.settings).await_restore()
     before = time_text(time.time())
     Commands(old).source("reset", "payments", "--start=end")
+    for name, start in [("whole", "beginning"), ("rest", "end")]:
+        statement = source("payments", "absent", options=f", start '{start}'")
+        Commands(old).define(statement.replace("payments_in", f"{name}_in"))
     old.wait_for_backup()
     clone.restore("--yes", f"--clone={old.lake.as_uri()}", f"--at={before}", "--shard-count=1")
-    Commands(clone.serve()).wait_for("payments", "stopped", "was reset after the restored moment")
+    granary = Commands(clone.serve())
+    for name in ("payments", "rest"):
+        granary.wait_for(name, "stopped", "was created or reset after the restored moment")
+    granary.wait_for("whole", "paused")
