@@ -215,10 +215,10 @@ fn description(status: &SourceStatus) -> String {
     if !status.absent_fields.is_empty() {
         text += &format!("fields that no recent message had: {}\n", status.absent_fields.join(", "));
     }
-    if let [first, .., last] | [first @ last] = &source.untrusted_timestamps[..] {
-        let times = [first.first_ms, last.last_ms].map(|ms| (ms, time_text(ms.cast_unsigned())));
+    for range in &source.untrusted_timestamps {
+        let times = [range.first_ms, range.last_ms].map(|ms| (ms, time_text(ms.cast_unsigned())));
         let [first, last] = times.map(|(ms, text)| if text.is_empty() { format!("{ms} ms") } else { text });
-        text += &format!("a producer's clock was ahead, so some timestamps are not trusted: from {first} to {last}\n");
+        text += &format!("a producer's clock was ahead, so timestamps are not trusted from {first} to {last}\n");
     }
     let rows = status.partitions.iter().map(|it| {
         let [end, lag] = [it.end_offset, it.end_offset.map(|end| end - it.next_offset)]
