@@ -187,8 +187,12 @@ impl Replica {
         // Every first replica initializes the group, with the same members: if only one did and died early, the group would
         // have no leader.
         let (group, Some(members)) = (replica.group.clone(), context.first_members) else { return Ok(replica) };
+        let own_runtime = runtime.clone();
         runtime.spawn(TaskKind::Request, "initialize-shard", async move {
-            if let Err(error) = group.initialize(members).await {
+            // A restore removes the replicas of a new cluster, which may not have got that far.
+            if let Err(error) = group.initialize(members).await
+                && !own_runtime.is_shutting_down()
+            {
                 tracing::error!(%shard, %error, "shard could not be initialized");
             }
         });
