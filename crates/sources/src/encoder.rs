@@ -77,7 +77,7 @@ impl Encoder {
 
     /// The record of a message that may not fit otherwise; `None` if its key cannot be read. Blocks.
     pub(crate) fn record_of(&self, message: &Message) -> Option<RecordIdentifier> {
-        self.mapping.record_of(message, &self.json_of(message).ok()??)
+        self.mapping.record_of(message, self.json_of(message).ok().flatten().as_ref())
     }
 
     fn json_of<'a>(&self, message: &'a Message) -> Outcome<Json<'a>> {

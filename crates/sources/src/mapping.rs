@@ -149,17 +149,33 @@ impl Mapping {
         self.add_values(self.outputs.iter(), rows)
     }
 
-    /// Maps only the key of a message, and ignores what else is wrong with the message.
-    pub(crate) fn record_of(&self, message: &Message, json: &Json<'_>) -> Option<RecordIdentifier> {
-        let (group, row) = (&self.group, self.parse(message, json, false).ok()?);
+    /// Maps only the key of a message, and ignores what else is wrong with the message. `json` is `None` if the value cannot be decoded.
+    pub(crate) fn record_of(&self, message: &Message, json: Option<&Json<'_>>) -> Option<RecordIdentifier> {
+        let (group, empty) = (&self.group, Json { text: "{}".into(), bytes_at: Vec::new() });
         let keys = self.outputs.iter().filter(|(feature, _)| group.is_key(feature.ordinal));
-        let (_, values) = self.add_values(keys, vec![Ok(Some(row))]).pop()?.ok()??;
+        let is_beside_value =
+            |part: &Feature| keys.clone().any(|(it, output)| it.ordinal == part.ordinal && self.needs_no_value(output));
+        let row = match group.key_features().all(is_beside_value) {
+            true => self.row(message, &empty, &Change::put(&empty.text), false),
+            false => self.parse(message, json?, false),
+        };
+        let (_, values) = self.add_values(keys, vec![row.map(Some)]).pop()?.ok()??;
         let text_of = |feature: &Feature| {
             let (_, value) = values.iter().find(|(name, _)| *name == feature.name)?;
             FeatureValue::of(feature, value.clone()).ok()?.text()
         };
         let of_parts = || Some(join_parts(group.key_features().map(text_of).collect::<Option<Vec<_>>>()?));
         group.parse_identifier(text_of(group.record_identifier_feature()).or_else(of_parts)?).ok()
+    }
+
+    /// Whether an output reads only what Kafka has beside the value of a message.
+    fn needs_no_value(&self, output: &Output) -> bool {
+        let is_of_kafka =
+            |index: usize| self.inputs[index].is_metadata && self.inputs[index].name.starts_with("kafka.");
+        match output {
+            Output::Input(index) => is_of_kafka(*index),
+            Output::Computed(computed) => computed.variables.iter().all(|(index, _)| is_of_kafka(*index)),
+        }
     }
 
     fn add_values<'a>(
@@ -184,23 +200,29 @@ impl Mapping {
         rows.into_iter().map(|row| Ok(row?.map(|row| row.record))).collect()
     }
 
-    /// Unless `checks_fields`, unknown fields are not refused, and absent fields are not counted.
     fn parse<'a, 'json>(
         &self,
         message: &Message,
         json: &'json Json<'json>,
         checks_fields: bool,
     ) -> Result<Row<'a, 'json>, Error> {
-        let change = if self.is_debezium {
-            Change::parse(&json.text)?
-        } else {
-            Change { is_delete: false, row: &json.text, changed_at_us: None }
-        };
+        let change = if self.is_debezium { Change::parse(&json.text)? } else { Change::put(&json.text) };
+        self.row(message, json, &change, checks_fields)
+    }
+
+    /// Unless `checks_fields`, unknown fields are not refused, and absent fields are not counted.
+    fn row<'a, 'json>(
+        &self,
+        message: &Message,
+        json: &'json Json<'json>,
+        change: &Change<'json>,
+        checks_fields: bool,
+    ) -> Result<Row<'a, 'json>, Error> {
         let (mut slots, checks_fields) = (vec![None; self.inputs.len()], checks_fields && !change.is_delete);
         self.fields.find(change.row, self.rejects_unknown_fields && checks_fields, &mut slots)?;
         for (input, slot) in self.inputs.iter().zip(&mut slots) {
             if input.is_metadata {
-                *slot = metadata(&input.name, message, &change)?.map(Into::into);
+                *slot = metadata(&input.name, message, change)?.map(Into::into);
             } else if checks_fields {
                 input
                     .absences

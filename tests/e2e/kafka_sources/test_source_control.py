@@ -390,6 +390,11 @@ def test_a_bad_message_of_a_purged_record_is_not_stored(granary, broker):
     granary.run("purge", "spoilt", r"--record=0|a\|b", "--yes")
     granary.define(source("spoilt", topic))
     assert granary.numbers("spoilt") == [] and [it["offset"] for it in granary.rejected("spoilt")] == [4, 5, 6, 7]
+    for key in "01":
+        broker.send(keyed := broker.create_topic(), [b"no JSON", None], key=key, timestamp=int(time.time() - 600) * 1_000)
+        granary.define(source("spoilt", keyed, rest="AS SELECT *, kafka.key AS id, 'a|b' AS shop").replace("spoilt_in", f"key{key}_in"))
+        granary.wait(f"key{key}")
+    assert [len(granary.rejected(name)) for name in ("key0", "key1")] == [0, 2]
 
 
 def test_a_new_source_knows_the_purges_of_a_name_until_its_last_group_is_dropped(granary, broker, cluster):

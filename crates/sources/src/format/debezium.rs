@@ -45,6 +45,11 @@ struct Origin {
 }
 
 impl<'a> Change<'a> {
+    /// What a row without an envelope stands for.
+    pub(crate) fn put(row: &'a str) -> Self {
+        Self { is_delete: false, row, changed_at_us: None }
+    }
+
     pub(crate) fn parse(json: &'a str) -> Result<Self, Error> {
         let parse = |json: &'a str| serde_json::from_str::<Envelope<'a>>(json).map_err(no_envelope);
         let outer = parse(json)?;
