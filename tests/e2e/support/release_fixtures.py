@@ -32,7 +32,7 @@ import secured
 from brokers import Broker, write_connections
 from file_search import files_with
 from restores import PATIENCE, PEOPLE, Ledger, Site, kill, start
-from servers import binary
+from servers import binary, run_client
 
 # The catalog stores the URL of its warehouse, and an upgrade keeps that URL. So this link leads to the unpacked warehouse.
 WAREHOUSE = pathlib.Path("/tmp/granary-fixture-warehouse")
@@ -157,20 +157,9 @@ class ReleaseSite(Site):
                 files.add(path, name, filter=without_owner)
 
     def run(self, *arguments, text="", code=0, identity=None):
-        """The JSON documents that a client command prints, or its error if it must fail."""
-        command = [binary(), *map(str, arguments), "--output=json", f"--timeout={PATIENCE}s", "--yes"]
-        command += ["--endpoint", self.router.endpoint, "--query-endpoint", self.query.endpoint]
-        done = subprocess.run(command, input=text, capture_output=True, text=True, timeout=2 * PATIENCE, cwd=self.directory,
-                              env=self.router.environment | (identity or self.admin).environment())
-        assert done.returncode == code, (done.returncode, arguments, done.stdout, done.stderr)
-        if code:
-            return done.stderr
-        documents, rest = [], done.stdout.strip()
-        while rest:
-            document, end = json.JSONDecoder().raw_decode(rest)
-            documents.append(document)
-            rest = rest[end:].lstrip()
-        return documents
+        arguments += ("--yes", "--endpoint", self.router.endpoint, "--query-endpoint", self.query.endpoint)
+        environment = self.router.environment | (identity or self.admin).environment()
+        return run_client(arguments, code, PATIENCE, input=text, cwd=self.directory, env=environment)
 
     def put(self, group, records):
         self.run("ingest", "-", "--group", group, "--format=jsonl", text="".join(f"{json.dumps(it)}\n" for it in records))

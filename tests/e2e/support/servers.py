@@ -31,6 +31,24 @@ def binary(named=None):
     return pathlib.Path(shutil.which(named) or named).absolute()
 
 
+def run_client(arguments, code, seconds, **options):
+    """The JSON documents that a client command prints, or its output and its error if it must fail with `code`.
+
+    `options` are those of `subprocess.run`.
+    """
+    command = [binary(), *map(str, arguments), "--output=json", f"--timeout={seconds}s"]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=3 * seconds, **options)
+    assert done.returncode == code, (done.returncode, arguments, done.stdout, done.stderr)
+    if code:
+        return done.stdout + done.stderr
+    documents, rest = [], done.stdout.strip()
+    while rest:
+        document, end = json.JSONDecoder().raw_decode(rest)
+        documents.append(document)
+        rest = rest[end:].lstrip()
+    return documents
+
+
 def free_ports(count):
     """The first of `count` consecutive ports that stay free, also while their server is down.
 

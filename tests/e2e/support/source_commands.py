@@ -1,10 +1,8 @@
 """The command line of one identity, for the tests of sources."""
 
-import json
 import os
-import subprocess
 
-from servers import binary, wait_until
+from servers import run_client, wait_until
 
 PATIENCE = 180
 
@@ -23,11 +21,7 @@ class Commands:
         self.environment |= {"GRANARY_ENDPOINT": cluster.router.endpoint, "GRANARY_QUERY_ENDPOINT": cluster.query.endpoint}
 
     def run(self, *arguments, code=0):
-        """The lines of JSON of a command, or its error if it must fail."""
-        command = [binary(), *map(str, arguments), "--output=json", f"--timeout={PATIENCE}s"]
-        done = subprocess.run(command, capture_output=True, text=True, timeout=3 * PATIENCE, env=self.environment)
-        assert done.returncode == code, (done.returncode, arguments, done.stdout, done.stderr)
-        return done.stdout + done.stderr if code else [json.loads(line) for line in done.stdout.splitlines()]
+        return run_client(arguments, code, PATIENCE, env=self.environment)
 
     def define(self, *statements, code=0):
         return self.run("define", ";".join(statements), code=code)
