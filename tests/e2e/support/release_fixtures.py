@@ -157,9 +157,18 @@ class ReleaseSite(Site):
                 files.add(path, name, filter=without_owner)
 
     def run(self, *arguments, text="", code=0, identity=None):
+        """The JSON documents that a client command prints, or its error if it must fail."""
         arguments += ("--yes", "--endpoint", self.router.endpoint, "--query-endpoint", self.query.endpoint)
         environment = self.router.environment | (identity or self.admin).environment()
-        return run_client(arguments, code, PATIENCE, input=text, cwd=self.directory, env=environment)
+        output = run_client(arguments, code, PATIENCE, input=text, cwd=self.directory, env=environment)
+        if code:
+            return output
+        documents, rest = [], output.strip()
+        while rest:
+            document, end = json.JSONDecoder().raw_decode(rest)
+            documents.append(document)
+            rest = rest[end:].lstrip()
+        return documents
 
     def put(self, group, records):
         self.run("ingest", "-", "--group", group, "--format=jsonl", text="".join(f"{json.dumps(it)}\n" for it in records))

@@ -32,21 +32,14 @@ def binary(named=None):
 
 
 def run_client(arguments, code, seconds, **options):
-    """The JSON documents that a client command prints, or its output and its error if it must fail with `code`.
+    """The JSON text that a client command prints, followed by its error if it must fail with `code`.
 
     `options` are those of `subprocess.run`.
     """
     command = [binary(), *map(str, arguments), "--output=json", f"--timeout={seconds}s"]
     done = subprocess.run(command, capture_output=True, text=True, timeout=3 * seconds, **options)
     assert done.returncode == code, (done.returncode, arguments, done.stdout, done.stderr)
-    if code:
-        return done.stdout + done.stderr
-    documents, rest = [], done.stdout.strip()
-    while rest:
-        document, end = json.JSONDecoder().raw_decode(rest)
-        documents.append(document)
-        rest = rest[end:].lstrip()
-    return documents
+    return done.stdout + done.stderr if code else done.stdout
 
 
 def free_ports(count):

@@ -1,5 +1,6 @@
 """The command line of one identity, for the tests of sources."""
 
+import json
 import os
 
 from servers import run_client, wait_until
@@ -21,7 +22,9 @@ class Commands:
         self.environment |= {"GRANARY_ENDPOINT": cluster.router.endpoint, "GRANARY_QUERY_ENDPOINT": cluster.query.endpoint}
 
     def run(self, *arguments, code=0):
-        return run_client(arguments, code, PATIENCE, env=self.environment)
+        """The lines of JSON of a command, or its error if it must fail."""
+        output = run_client(arguments, code, PATIENCE, env=self.environment)
+        return output if code else [json.loads(line) for line in output.splitlines()]
 
     def define(self, *statements, code=0):
         return self.run("define", ";".join(statements), code=code)
