@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use granary_expressions::{Engine, Program};
 use granary_ingest::columns::convert_value;
-use granary_ingest::{LocalZone, check_quoted, is_unquoted, parse_json_value};
+use granary_ingest::{Literal, LocalZone, check_literal, parse_json_value};
 use granary_proto::convert::expression_from_wire;
 use granary_proto::v1::{self, SourceDefinition};
 use granary_row::Cells;
@@ -242,7 +242,7 @@ impl Mapping {
                 debezium::check_not_base64(name, json)?;
             }
         }
-        check_quoted(typed, || is_unquoted(json))?;
+        check_literal(typed, || Literal::of(json))?;
         if row.json.has_bytes_in(json) {
             check_takes_bytes(name, json, typed.kind)?;
         }

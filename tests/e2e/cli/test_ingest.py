@@ -71,20 +71,22 @@ def test_a_parquet_stream_is_ingested_and_wrong_rows_are_reported(server, name, 
     assert told == [(2, True), (4, True)]
 
 
-def test_a_number_of_json_is_no_base64(server, name, tmp_path):
+def test_a_number_of_json_is_no_base64_and_no_integer_is_rounded(server, name, tmp_path):
     def run(arguments, *lines):
         (tmp_path / "rows.jsonl").write_text("\n".join(map(json.dumps, lines)))
         command = [binary(), *arguments, tmp_path / "rows.jsonl", "--endpoint", server.endpoint]
         return subprocess.run(command, capture_output=True, text=True, timeout=90)
 
-    server.granary("define", f'CREATE FEATURE GROUP "{name}" (id Integral KEY, raw Bytes, many List<Bytes>)')
-    commands = [(["ingest", "--group", name], dict), (["load", name], dict), (["load", name, "--select=id, raw AS raw, many"], dict),
+    server.granary("define", f'CREATE FEATURE GROUP "{name}" (id Integral KEY, raw Bytes, many List<Bytes>, x Fractional, xs List<Float32>)')
+    commands = [(["ingest", "--group", name], dict), (["load", name], dict), (["load", name, "--select=id, raw AS raw, many, x AS x, xs"], dict),
                 (["ingest"], lambda record: {"feature_group": name, "record": record})]
-    good = {"id": 1, "raw": "1234", "many": ["true"]}
+    good = {"id": 1, "raw": "1234", "many": ["true"], "x": 2**60, "xs": [2**53]}
+    faults = {"takes Base64 in quotes": [{"raw": 1234}, {"raw": True}, {"many": ["AP8=", 1234]}],
+              "would round an integer": [{"x": 2**53 + 1}, {"xs": [1, 2**53 + 1]}]}
     for arguments, line in commands:
-        for wrong in ({"raw": 1234}, {"raw": True}, {"many": ["AP8=", 1234]}):
+        for reason, wrong in [(reason, it) for reason, values in faults.items() for it in values]:
             done = run(arguments, line(good | {"id": 2} | wrong))
-            assert done.returncode == 2 and "takes Base64 in quotes" in done.stderr and "line 1" in done.stderr, done
+            assert done.returncode == 2 and reason in done.stderr and "line 1" in done.stderr, done
         assert run(arguments, line(good)).returncode == 0
     assert rows(server, name) == [{"id": 1}] * len(commands)
     unreachable = [binary(), "ingest", tmp_path / "rows.jsonl", f"--endpoint=http://127.0.0.1:{free_ports(1)}", "--timeout=1s"]

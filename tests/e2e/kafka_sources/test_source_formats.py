@@ -98,6 +98,13 @@ def test_the_base64_of_bytes_is_no_number(granary, broker, cluster):
         'the field "n" has bytes', 'the field "counts" has bytes', 'feature "raw" takes Base64 in quotes']
 
 
+def test_an_integer_is_not_rounded_for_a_fractional_feature(granary, broker):
+    broker.send(topic := broker.create_topic(), [{"id": 1, "n": n} for n in (2**53, 2**53 + 1)])
+    granary.define("CREATE FEATURE GROUP large (id Integral KEY, n Fractional)", source("large", topic))
+    assert granary.numbers("large") == [2**53]
+    assert [(it["offset"], "would round an integer" in it["reason"]) for it in granary.rejected("large")] == [(1, True)]
+
+
 def test_debezium_keeps_a_group_equal_to_its_table(granary, broker, cluster):
     row = record("Value", id="long", n=["null", "long"])
     schema = record("Envelope", before=["null", row], after=["null", "Value"], op="string", source=record("Source", ts_ms="long"))

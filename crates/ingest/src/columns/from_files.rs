@@ -11,8 +11,8 @@ use granary_types::record::{RawValue, check_identifier_type};
 use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureType, Scalar};
 
 use super::from_arrow::put_columns;
-use crate::format::json::check_column_quoted;
-use crate::{LocalZone, check_quoted, is_unquoted, parse_json_list};
+use crate::format::json::check_column_literals;
+use crate::{Literal, LocalZone, check_literal, parse_json_list};
 
 /// The number of names in an error message.
 const NAMES_LISTED_MAX: usize = 10;
@@ -77,7 +77,9 @@ fn value_of(group: &FeatureGroup, feature: &Feature, text: String, zone: LocalZo
         "" if feature.kind == FeatureType::Bytes && feature.collection.is_none() => text.into(),
         "" | "NaN" | "nan" => return Ok(None),
         _ if feature.collection.is_some() => match parse_json_list(&text) {
-            Some(texts) => check_quoted(feature, || is_unquoted(&text)).and_then(|()| list_of(feature, texts, zone))?,
+            Some(texts) => {
+                check_literal(feature, || Literal::of(&text)).and_then(|()| list_of(feature, texts, zone))?
+            }
             None => text.into(),
         },
         _ if is_event_time || feature.kind == FeatureType::Timestamp => time_of(feature, text, zone)?.into(),
@@ -138,7 +140,7 @@ pub type FeatureValues<'a> = (&'a Feature, Vec<Option<RawValue>>);
 /// Converts each column of a batch to the values of its feature. NaN is no value. Times without a zone are in `zone`.
 ///
 /// # Errors
-/// Those of [`put_columns`], of [`check_quoted`] and of [`LocalZone`].
+/// Those of [`put_columns`], of [`check_literal`] and of [`LocalZone`].
 pub fn values_of<'a>(
     group: &'a FeatureGroup,
     batch: &RecordBatch,
@@ -146,7 +148,7 @@ pub fn values_of<'a>(
 ) -> Result<Vec<FeatureValues<'a>>, Error> {
     let feature_of = |name: &str| group.schema.by_name(name).ok_or_else(|| group.unknown_feature(name));
     for column in batch.schema_ref().fields() {
-        check_column_quoted(feature_of(column.name())?, column)?;
+        check_column_literals(feature_of(column.name())?, column)?;
     }
     let convert = |PutColumn { feature, present, values }| {
         let feature = feature_of(&feature)?;

@@ -19,8 +19,23 @@ const BATCH_VALUES: usize = 1 << 20;
 /// The most characters of a value in an error message.
 const SHOWN_LEN_MAX: usize = 100;
 
-/// The key in a column's metadata for the first line in which the column has a number or a Boolean.
-const UNQUOTED_LINE: &str = "granary.unquoted_line";
+/// Every integer with fewer digits is a double.
+const INEXACT_DIGITS_MIN: usize = 16;
+
+/// How a value was written in JSON, which its text no longer shows. A list counts as the greatest of its elements.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Literal {
+    /// A string, an object or null.
+    Text,
+    /// A number or a Boolean.
+    Unquoted,
+    /// An integer that no double represents, such as 2^53 + 1.
+    InexactInteger,
+}
+
+/// The keys in a column's metadata for the first line in which the column has such a literal.
+const LITERAL_LINES: [(Literal, &str); 2] =
+    [(Literal::Unquoted, "granary.unquoted_line"), (Literal::InexactInteger, "granary.inexact_integer_line")];
 
 /// A member of a JSON object.
 #[derive(Debug)]
@@ -29,8 +44,8 @@ pub struct JsonMember {
     pub name: String,
     /// A text or a list of texts; `None` for null.
     pub value: Option<RawValue>,
-    /// Whether a text is that of a number or of a Boolean.
-    pub is_unquoted: bool,
+    /// How the value was written.
+    pub literal: Literal,
 }
 
 type Members = Vec<JsonMember>;
@@ -53,7 +68,8 @@ struct Column {
     name: String,
     /// `None` while all values are null.
     is_list: Option<bool>,
-    unquoted_line: Option<u64>,
+    /// One for each of [`LITERAL_LINES`].
+    literal_lines: [Option<u64>; 2],
     /// Up to the last row that has the column.
     values: Vec<Option<RawValue>>,
 }
@@ -105,19 +121,21 @@ impl Columns {
     }
 
     fn add(&mut self, line: u64, members: Members) {
-        for JsonMember { name, value, is_unquoted } in members {
+        for JsonMember { name, value, literal } in members {
             let index = *self.indexes.entry(name).or_insert_with_key(|name| {
                 self.columns.push(Column {
                     name: name.clone(),
                     is_list: None,
-                    unquoted_line: None,
+                    literal_lines: [None; 2],
                     values: Vec::new(),
                 });
                 self.columns.len() - 1
             });
             let column = &mut self.columns[index];
             column.is_list = column.is_list.or(value.as_ref().map(|value| matches!(value, RawValue::List(_))));
-            column.unquoted_line = column.unquoted_line.or(is_unquoted.then_some(line));
+            for (first, (least, _)) in column.literal_lines.iter_mut().zip(LITERAL_LINES) {
+                *first = first.or((literal >= least).then_some(line));
+            }
             column.values.resize(self.lines.len(), None);
             column.values.push(value);
         }
@@ -126,7 +144,7 @@ impl Columns {
 
     fn finish(self) -> Rows {
         let (mut fields, mut arrays) = (Vec::new(), Vec::new());
-        for Column { name, is_list, unquoted_line, mut values } in self.columns {
+        for Column { name, is_list, literal_lines, mut values } in self.columns {
             values.resize(self.lines.len(), None);
             let array: ArrayRef = if is_list == Some(true) {
                 let mut lists = ListBuilder::new(StringBuilder::with_capacity(0, 0));
@@ -135,7 +153,8 @@ impl Columns {
             } else {
                 Arc::new(values.into_iter().map(|value| value?.into_texts().pop()).collect::<StringArray>())
             };
-            let metadata = unquoted_line.map(|line| (UNQUOTED_LINE.to_owned(), line.to_string())).into_iter().collect();
+            let lines = LITERAL_LINES.into_iter().zip(literal_lines);
+            let metadata = lines.filter_map(|((_, key), line)| Some((key.to_owned(), line?.to_string()))).collect();
             fields.push(Field::new(name, array.data_type().clone(), true).with_metadata(metadata));
             arrays.push(array);
         }
@@ -163,37 +182,60 @@ pub fn parse_json_record(json: &[u8]) -> Result<Vec<JsonMember>, Error> {
         return Err(Error::invalid(format!("{twice:?} occurs twice")));
     }
     let convert = |(name, json): (String, &Json)| {
-        Ok(JsonMember { value: parse_json_value(&name, json.get())?, is_unquoted: is_unquoted(json.get()), name })
+        Ok(JsonMember { value: parse_json_value(&name, json.get())?, literal: Literal::of(json.get()), name })
     };
     members.into_iter().map(convert).collect()
 }
 
-/// Whether valid JSON is a number or a Boolean, or a list with such an element.
-pub fn is_unquoted(json: &str) -> bool {
-    match json.trim_start().as_bytes().first() {
-        Some(b'[') => json.split('"').step_by(2).any(|it| it.contains(|it: char| it.is_ascii_alphanumeric())),
-        Some(b'"' | b'n' | b'{') | None => false,
-        Some(_) => true,
+impl Literal {
+    /// Classifies valid JSON.
+    pub fn of(json: &str) -> Self {
+        match json.trim_start().as_bytes().first() {
+            Some(b'[') => {
+                let elements = json.split('"').step_by(2).flat_map(|it| it.split(['[', ',', ']'])).map(str::trim);
+                elements.filter(|it| !it.is_empty()).map(Self::of_unquoted).max().unwrap_or(Self::Text)
+            }
+            Some(b'"' | b'n' | b'{') | None => Self::Text,
+            Some(_) => Self::of_unquoted(json.trim()),
+        }
+    }
+
+    /// JavaScript and Go write a large double as an integer, with its shortest digits and then zeros.
+    fn of_unquoted(json: &str) -> Self {
+        let digits = json.trim_start_matches('-');
+        let is_long = digits.len() >= INEXACT_DIGITS_MIN && digits.bytes().all(|it| it.is_ascii_digit());
+        let is_double =
+            || exact_double(digits).is_some() || digits.parse().is_ok_and(|it: f64| format!("{it:.0}") == digits);
+        if is_long && !is_double() { Self::InexactInteger } else { Self::Unquoted }
     }
 }
 
-/// Refuses a number or a Boolean for Bytes, because `1234` and `true` would be read as Base64.
+/// Refuses a value whose text a feature would misread: `1234` and `true` would be Base64 for Bytes, and `9007199254740993` would be
+/// rounded for a Fractional.
 ///
 /// # Errors
 /// `Invalid`.
-pub fn check_quoted(feature: &Feature, is_unquoted: impl FnOnce() -> bool) -> Result<(), Error> {
-    match feature.kind == FeatureType::Bytes && is_unquoted() {
-        true => {
-            Err(Error::invalid(format!("feature {:?} takes Base64 in quotes, got a number or a Boolean", feature.name)))
+pub fn check_literal(feature: &Feature, literal: impl FnOnce() -> Literal) -> Result<(), Error> {
+    let problem = match feature.kind {
+        FeatureType::Bytes => {
+            (literal() >= Literal::Unquoted).then_some("takes Base64 in quotes, got a number or a Boolean")
         }
-        false => Ok(()),
-    }
+        FeatureType::Fractional | FeatureType::Float32 => (literal() == Literal::InexactInteger)
+            .then_some("would round an integer beyond 2^53: make the feature Integral, or put the number in quotes"),
+        _ => None,
+    };
+    problem.map_or(Ok(()), |problem| Err(Error::invalid(format!("feature {:?} {problem}", feature.name))))
 }
 
-/// As [`check_quoted`], for all values of a column of JSON lines.
-pub(crate) fn check_column_quoted(feature: &Feature, column: &Field) -> Result<(), Error> {
-    let Some(line) = column.metadata().get(UNQUOTED_LINE) else { return Ok(()) };
-    check_quoted(feature, || true).map_err(|error| Error::invalid(format!("{} in line {line}", error.message)))
+/// As [`check_literal`], for all values of a column of JSON lines.
+pub(crate) fn check_column_literals(feature: &Feature, column: &Field) -> Result<(), Error> {
+    for (literal, key) in LITERAL_LINES {
+        if let Some(line) = column.metadata().get(key) {
+            check_literal(feature, || literal)
+                .map_err(|error| Error::invalid(format!("{} in line {line}", error.message)))?;
+        }
+    }
+    Ok(())
 }
 
 /// Converts the valid JSON of the member `name` as [`parse_json_record`] does.
@@ -259,5 +301,24 @@ impl<'de> Visitor<'de> for MemberVisitor {
             members.push(member);
         }
         Ok(members)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_integer_is_inexact_unless_it_is_a_text_of_a_double() {
+        // 2^53, 2^60, 2^60 as JavaScript writes it, and numbers that are no integers.
+        for json in ["9007199254740992", "1152921504606846976", "-1152921504606847000", "9007199254740993.5", "1e300"] {
+            assert_eq!(Literal::of(json), Literal::Unquoted, "{json}");
+        }
+        for json in ["9007199254740993", "-1152921504606846977", r#"["a", 9007199254740993 ,1]"#] {
+            assert_eq!(Literal::of(json), Literal::InexactInteger, "{json}");
+        }
+        for json in [r#""9007199254740993""#, r#"[ "9007199254740993", "1" ]"#, "[]"] {
+            assert_eq!(Literal::of(json), Literal::Text, "{json}");
+        }
     }
 }

@@ -5,8 +5,8 @@ use std::io::{BufRead, BufReader, Read};
 use std::sync::Arc;
 
 use granary_client::{Delete, Put, Write};
-use granary_ingest::{Format, JsonMember, OpenFile, RECORD_BYTES_MAX, check_quoted, parse_json_record};
-use granary_types::{Error, ErrorKind, Feature, FeatureGroup, FeatureType};
+use granary_ingest::{Format, JsonMember, Literal, OpenFile, RECORD_BYTES_MAX, check_literal, parse_json_record};
+use granary_types::{Error, ErrorKind, FeatureGroup};
 use serde::Deserialize;
 use serde_json::value::RawValue as Json;
 
@@ -21,26 +21,25 @@ const GROUPS_MAX: usize = 10_000;
 /// Describes a feature group, and blocks. `None` if the group does not exist, or if the caller may not describe the group.
 pub(super) type Describe = Arc<dyn Fn(&str) -> Result<Option<FeatureGroup>, Error> + Send + Sync>;
 
-/// The Bytes features of the groups that the lines have named.
-struct BytesFeatures {
+/// The groups that the lines have named.
+struct Groups {
     describe: Describe,
-    by_group: HashMap<String, Vec<Feature>>,
+    by_name: HashMap<String, Option<FeatureGroup>>,
 }
 
-impl BytesFeatures {
-    /// The store gets texts, and so cannot tell a number from Base64.
-    fn check(&mut self, group: &str, members: &[JsonMember]) -> Result<(), Error> {
-        if !self.by_group.contains_key(group) {
-            if self.by_group.len() == GROUPS_MAX {
-                self.by_group.clear();
+impl Groups {
+    /// The store gets texts, and so cannot tell how a value was written.
+    fn check(&mut self, name: &str, members: &[JsonMember]) -> Result<(), Error> {
+        if !self.by_name.contains_key(name) {
+            if self.by_name.len() == GROUPS_MAX {
+                self.by_name.clear();
             }
-            let described = (self.describe)(group)?;
-            let features = described.iter().flat_map(|it| it.schema.features());
-            self.by_group
-                .insert(group.to_owned(), features.filter(|it| it.kind == FeatureType::Bytes).cloned().collect());
+            self.by_name.insert(name.to_owned(), (self.describe)(name)?);
         }
-        let is_unquoted = |feature: &Feature| members.iter().any(|it| it.is_unquoted && it.name == feature.name);
-        self.by_group[group].iter().try_for_each(|feature| check_quoted(feature, || is_unquoted(feature)))
+        let Some(group) = &self.by_name[name] else { return Ok(()) };
+        let check =
+            |it: &JsonMember| group.schema.by_name(&it.name).map(|feature| check_literal(feature, || it.literal));
+        members.iter().filter_map(check).collect()
     }
 }
 
@@ -55,7 +54,7 @@ pub(super) fn rows(opened: OpenFile, file: usize, describe: Describe) -> Result<
     let mut input = BufReader::with_capacity(BUFFER_BYTES, opened.content);
     let lines = (1..).map_while(move |number| Some((number, next_line(&mut input).transpose()?)));
     let lines = lines.filter(|(_, line)| !line.as_ref().is_ok_and(|line| line.trim_ascii().is_empty()));
-    let mut groups = BytesFeatures { describe, by_group: HashMap::new() };
+    let mut groups = Groups { describe, by_name: HashMap::new() };
     Ok(Box::new(lines.map(move |(number, line)| match line.and_then(|line| parse(&line, &mut groups)) {
         Ok(write) => Ok((Position { file, unit: "line", number }, write)),
         Err(reason) => {
@@ -86,7 +85,7 @@ struct Line {
     hard: bool,
 }
 
-fn parse(line: &[u8], groups: &mut BytesFeatures) -> anyhow::Result<Write> {
+fn parse(line: &[u8], groups: &mut Groups) -> anyhow::Result<Write> {
     let line: Line =
         serde_json::from_slice(line.strip_prefix("\u{feff}".as_bytes()).unwrap_or(line)).map_err(|error| {
             let is_data = error.is_data();
@@ -96,7 +95,7 @@ fn parse(line: &[u8], groups: &mut BytesFeatures) -> anyhow::Result<Write> {
     match line {
         Line { feature_group, record: Some(record), delete: None, event_time: None, hard: false } => {
             let members = parse_json_record(record.get().as_bytes())?;
-            if members.iter().any(|member| member.is_unquoted) {
+            if members.iter().any(|member| member.literal != Literal::Text) {
                 groups.check(&feature_group, &members)?;
             }
             let values = members.into_iter().filter_map(|member| Some((member.name, member.value?)));
@@ -129,8 +128,7 @@ mod tests {
 
     #[test]
     fn lines_are_parsed_as_puts_and_deletes() {
-        let parse =
-            |line| parse(line, &mut BytesFeatures { describe: Arc::new(|_| Ok(None)), by_group: HashMap::new() });
+        let parse = |line| parse(line, &mut Groups { describe: Arc::new(|_| Ok(None)), by_name: HashMap::new() });
         let expected = Put::new("users").value("id", "7").value("tags", vec!["a".to_owned(), "1".to_owned()]);
         let expected: Write = expected.value("trips", "12.5").into();
         let whole =
