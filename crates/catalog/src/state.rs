@@ -15,6 +15,7 @@ mod recovery;
 mod services;
 mod shards;
 mod snapshot;
+mod source_keys;
 mod sources;
 mod tags;
 mod updates;

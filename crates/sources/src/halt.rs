@@ -2,6 +2,8 @@
 
 use granary_types::Error;
 
+use crate::purges::Gap;
+
 #[derive(Debug)]
 pub(crate) enum Halt {
     /// The definitions or the assignment have changed.
@@ -10,8 +12,8 @@ pub(crate) enum Halt {
     Failed(Error),
     /// The source must not go on before a person has looked at this reason.
     Stop(String),
-    /// As `Stop`, because the warehouse lacks the list of the purge at this time, in milliseconds since the Unix epoch.
-    LostPurge(u64),
+    /// As `Stop`, because a message may belong to a purged record.
+    Unchecked(Gap),
 }
 
 impl From<Error> for Halt {

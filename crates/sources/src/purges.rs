@@ -8,12 +8,11 @@ use std::time::Duration;
 use granary_proto::v1::jobs_client::JobsClient;
 use granary_proto::v1::{ListPurgedRecordsRequest, PurgedRecords, Source};
 use granary_transport::Channel;
-use granary_types::{Error, ErrorKind, RecordIdentifier};
+use granary_types::{Error, ErrorKind, EventTime, RecordIdentifier};
 use tokio::sync::OnceCell;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::dating::Dating;
-use crate::halt::Halt;
 
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 const IN_DOUBT: &str = "the record was purged, and the message may be older than the purge, because its timestamp is missing, or \
@@ -25,6 +24,17 @@ pub(crate) enum Verdict {
     Purged,
     /// The message is rejected for this reason.
     InDoubt(Error),
+    /// No list has the record, but the lists do not tell for a message of this age.
+    Unchecked(Gap),
+}
+
+/// The old messages in which a source cannot recognise all purged records.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Gap {
+    /// In milliseconds since the Unix epoch; 0 if there are no such messages.
+    pub(crate) until_ms: u64,
+    /// Names each cause, because a `resume` accepts all causes at once.
+    pub(crate) reason: String,
 }
 
 /// The purges of a group, as far as one version of the catalog has them. All times are milliseconds since the Unix epoch.
@@ -40,8 +50,7 @@ pub(crate) struct Purges {
 struct Lists {
     /// The hash of each record with the time of its purge, in ascending order.
     records: Vec<(u64, u64)>,
-    /// The time of the last purge whose list is lost, or 0.
-    lost_ms: u64,
+    gap: Gap,
 }
 
 impl Purges {
@@ -52,30 +61,22 @@ impl Purges {
     /// Compares a message with the purges of its record.
     ///
     /// # Errors
-    /// `Failed` if the query service fails; `LostPurge` if the answer may be in a lost list.
-    pub(crate) async fn judge(&self, record: &RecordIdentifier, message: Dating) -> Result<Verdict, Halt> {
-        Ok(if self.has_purged(record, message.latest_ms).await? {
-            Verdict::Purged
-        } else if message.trusted_ms.is_none() && self.has_purged(record, 0).await? {
-            Verdict::InDoubt(Error::invalid(IN_DOUBT))
-        } else {
-            Verdict::New
-        })
-    }
-
-    /// Whether a record was purged after a time.
-    async fn has_purged(&self, record: &RecordIdentifier, after_ms: i64) -> Result<bool, Halt> {
-        let after_ms = after_ms.max(0).cast_unsigned();
-        if after_ms >= self.source.purged_at_ms {
-            return Ok(false);
+    /// `Unavailable` if the query service fails.
+    pub(crate) async fn judge(&self, record: &RecordIdentifier, message: Dating) -> Result<Verdict, Error> {
+        let latest_ms = message.latest_ms.max(0).cast_unsigned();
+        let earliest_ms = if message.trusted_ms.is_some() { latest_ms } else { 0 };
+        if earliest_ms >= self.source.purged_at_ms {
+            return Ok(Verdict::New);
         }
-        let Lists { records, lost_ms } = self.lists.get_or_try_init(|| self.load()).await?;
-        if *lost_ms > after_ms.max(self.source.lost_purge_ms) {
-            return Err(Halt::LostPurge(*lost_ms));
-        }
+        let Lists { records, gap } = self.lists.get_or_try_init(|| self.load()).await?;
         let hash = xxh3_64(record.as_bytes());
-        let later = records.partition_point(|it| *it <= (hash, after_ms));
-        Ok(records.get(later).is_some_and(|(other, _)| *other == hash))
+        let last = records[..records.partition_point(|(other, _)| *other <= hash)].last();
+        Ok(match last.filter(|(other, _)| *other == hash).map_or(0, |(_, purged_at_ms)| *purged_at_ms) {
+            purged_at_ms if purged_at_ms > latest_ms => Verdict::Purged,
+            purged_at_ms if purged_at_ms > earliest_ms => Verdict::InDoubt(Error::invalid(IN_DOUBT)),
+            _ if gap.until_ms > earliest_ms => Verdict::Unchecked(gap.clone()),
+            _ => Verdict::New,
+        })
     }
 
     async fn load(&self) -> Result<Lists, Error> {
@@ -92,18 +93,45 @@ impl Purges {
             request.page_token = page.next_page_token;
             if request.page_token.is_empty() {
                 records.sort_unstable();
-                return Ok(Lists { records, lost_ms: last_lost(&links, self.source.purged_at_ms) });
+                return Ok(Lists { records, gap: Gap::find(&links, &self.source) });
             }
         }
     }
 }
 
-/// Follows the purges back from the last purge, and returns the time of the first list that is missing although there was room for
-/// it; 0 if none is. `lists` ascend by time.
-fn last_lost(lists: &[PurgedRecords], last_ms: u64) -> u64 {
-    let missing_ms =
-        lists.iter().rev().fold(last_ms, |next, it| if it.purged_at_ms == next { it.previous_ms } else { next });
-    if lists.iter().any(|it| it.dropped_until_ms >= missing_ms) { 0 } else { missing_ms }
+impl Gap {
+    /// Follows the purges back from the last purge to the first list that is missing. `lists` ascend by time.
+    fn find(lists: &[PurgedRecords], source: &Source) -> Self {
+        let follow = |next_ms, it: &PurgedRecords| if it.purged_at_ms == next_ms { it.previous_ms } else { next_ms };
+        let missing_ms = lists.iter().rev().fold(source.purged_at_ms, follow);
+        let missing = match lists.iter().any(|it| it.dropped_until_ms >= missing_ms) {
+            true => "later purges have displaced the lists of the records that were purged until",
+            false => "the warehouse has lost the list of the records that were purged at",
+        };
+        let causes =
+            [(missing, missing_ms), ("the messages have got other record identifiers at", source.key_changed_at_ms)];
+        let causes = causes.iter().filter(|(_, time_ms)| *time_ms > 0).map(|(cause, time_ms)| {
+            format!("{cause} {}", EventTime::from_nanos(i128::from(*time_ms) * 1_000_000).unwrap_or(EventTime::MAX))
+        });
+        Self { until_ms: missing_ms.max(source.key_changed_at_ms), reason: Vec::from_iter(causes).join(", and ") }
+    }
+
+    /// Why a message stays rejected in a replay.
+    pub(crate) fn refusal(&self) -> Error {
+        Error::invalid(format!(
+            "the message may belong to a purged record, because {}: purge the message, or replay with --overwrite",
+            self.reason
+        ))
+    }
+
+    /// Why the source stops.
+    pub(crate) fn stop_reason(&self) -> String {
+        format!(
+            "{}, so a message that is older, or whose timestamp is not trusted, may bring a purged record back: reset the source \
+             to a later start, or resume the source and repeat the purges once it has caught up",
+            self.reason
+        )
+    }
 }
 
 fn failure(reason: impl std::fmt::Display) -> Error {
@@ -116,22 +144,26 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_list_is_lost_unless_it_was_dropped_for_room() {
-        let lost = |links: &[(u64, u64, u64)]| {
+    fn the_gap_ends_at_the_last_missing_list_or_change_of_the_key() {
+        let gap = |links: &[(u64, u64, u64)], key_changed_at_ms| {
             let list = |&(purged_at_ms, previous_ms, dropped_until_ms)| PurgedRecords {
                 purged_at_ms,
                 previous_ms,
                 dropped_until_ms,
                 hashes: Vec::new(),
             };
-            last_lost(&Vec::from_iter(links.iter().map(list)), 30)
+            let source = Source { purged_at_ms: 30, key_changed_at_ms, ..Source::default() };
+            let Gap { until_ms, reason } = Gap::find(&Vec::from_iter(links.iter().map(list)), &source);
+            let causes = ["lost", "displaced", "identifiers"].into_iter().filter(|it| reason.contains(it));
+            format!("{until_ms} {}", Vec::from_iter(causes).join(" "))
         };
-        assert_eq!(lost(&[(10, 0, 0), (20, 10, 0), (30, 20, 0)]), 0);
-        assert_eq!(lost(&[]), 30);
-        assert_eq!(lost(&[(10, 0, 0), (30, 20, 0)]), 20);
-        assert_eq!(lost(&[(10, 0, 0), (21, 10, 0), (30, 20, 0)]), 20, "the catalog has never had the purge at 21");
-        assert_eq!(lost(&[(20, 10, 10), (30, 20, 0)]), 0);
-        assert_eq!(lost(&[(30, 20, 10)]), 20);
-        assert_eq!(lost(&[(40, 30, 30)]), 0, "a later purge has dropped the list");
+        assert_eq!(gap(&[(10, 0, 0), (20, 10, 0), (30, 20, 0)], 0), "0 ");
+        assert_eq!(gap(&[], 0), "30 lost");
+        assert_eq!(gap(&[(10, 0, 0), (30, 20, 0)], 0), "20 lost");
+        assert_eq!(gap(&[(10, 0, 0), (21, 10, 0), (30, 20, 0)], 0), "20 lost", "the catalog has no purge at 21");
+        assert_eq!(gap(&[(20, 10, 10), (30, 20, 0)], 0), "10 displaced");
+        assert_eq!(gap(&[(30, 20, 10)], 0), "20 lost");
+        assert_eq!(gap(&[(30, 0, 0)], 40), "40 identifiers");
+        assert_eq!(gap(&[(30, 20, 20)], 15), "20 displaced identifiers");
     }
 }

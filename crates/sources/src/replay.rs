@@ -91,8 +91,7 @@ impl Session<'_> {
             };
             let cluster = ClusterClient::new(&context.runtime, context.catalog.clone());
             let mut replay = Replay { session: self, cluster, result, own_stamps: HashMap::new(), table_error: None };
-            while let Err(halt) = replay.run().await {
-                let Halt::Failed(error) = halt else { return Err(halt) };
+            while let Err(error) = replay.run().await {
                 tracing::warn!(source = source.name, %error, "the replay fails, and is tried again");
                 context.runtime.sleep(RETRY_PAUSE).await;
             }
@@ -110,7 +109,7 @@ impl Session<'_> {
 }
 
 impl<'a> Replay<'a> {
-    async fn run(&mut self) -> Result<(), Halt> {
+    async fn run(&mut self) -> Result<(), Error> {
         self.result.still_rejected = 0;
         let places = self.rejected_group().list().await?;
         self.cluster.wait_for_backup(BACKUP_TIMEOUT).await?;
@@ -155,7 +154,7 @@ impl<'a> Replay<'a> {
     }
 
     /// Returns for each message why it stays rejected.
-    async fn write_to_group(&mut self, claim: &Claim, messages: &[Copies]) -> Result<Vec<Result<(), Error>>, Halt> {
+    async fn write_to_group(&mut self, claim: &Claim, messages: &[Copies]) -> Result<Vec<Result<(), Error>>, Error> {
         let mut round = Round { messages, writes: Vec::new(), results: vec![Ok(()); messages.len()] };
         for (index, outcome) in self.encode(claim, messages).await?.into_iter().enumerate() {
             match outcome {
@@ -163,7 +162,7 @@ impl<'a> Replay<'a> {
                 Err(reason) => round.results[index] = Err(reason),
             }
         }
-        round.decide(self.check_purges(&round).await?);
+        round.decide(self.check_purges(&round).await);
         round.decide(self.check_later_runs(&round).await);
         if !self.result.overwrites && !round.writes.is_empty() {
             round.decide(self.check_later_writes(claim, &self.candidates(&round)).await?);
@@ -269,21 +268,21 @@ impl<'a> Replay<'a> {
     }
 
     /// After a failure of the query service, the remaining messages stay rejected.
-    async fn check_purges(&self, round: &Round<'_>) -> Result<Vec<Decision>, Halt> {
+    async fn check_purges(&self, round: &Round<'_>) -> Vec<Decision> {
         let (source, mut decisions) = (self.session.current_source(), Vec::new());
         for (write, message) in round.pending() {
             match self.session.encoder.purges.judge(&write.record, dating(message, &source)).await {
                 Ok(Verdict::Purged) => decisions.push(Some(Ok(()))),
                 Ok(Verdict::InDoubt(reason)) if !self.result.overwrites => decisions.push(Some(Err(reason))),
-                Ok(Verdict::New | Verdict::InDoubt(_)) => decisions.push(None),
-                Err(Halt::Failed(error)) => {
+                Ok(Verdict::Unchecked(gap)) if !self.result.overwrites => decisions.push(Some(Err(gap.refusal()))),
+                Ok(_) => decisions.push(None),
+                Err(error) => {
                     decisions.resize(round.writes.len(), Some(Err(error)));
                     break;
                 }
-                Err(halt) => return Err(halt),
             }
         }
-        Ok(decisions)
+        decisions
     }
 
     /// What the table has of the writes that compete with these writes.

@@ -190,7 +190,10 @@ impl<'a> Session<'a> {
                 Origin::Rejected { record: None, .. } => continue,
             };
             match self.encoder.purges.judge(record, Dating::of(timestamp_ms, now_ms, &source)).await? {
-                Verdict::New => {}
+                Verdict::Unchecked(gap) if gap.until_ms > source.unchecked_until_ms => {
+                    return Err(Halt::Unchecked(gap));
+                }
+                Verdict::New | Verdict::Unchecked(_) => {}
                 Verdict::Purged => *is_kept = false,
                 Verdict::InDoubt(_) if origin.is_rejected() => {}
                 Verdict::InDoubt(reason) => write.outcome = Some(Err(reason)),

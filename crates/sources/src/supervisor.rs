@@ -7,7 +7,7 @@ use granary_proto::internal::StopSource;
 use granary_proto::internal::change_source::Change;
 use granary_proto::v1::Source;
 use granary_runtime::Backoff;
-use granary_types::{Error, ErrorKind, EventTime};
+use granary_types::{Error, ErrorKind};
 
 use crate::encoder::Definitions;
 use crate::halt::Halt;
@@ -42,9 +42,9 @@ impl Runner {
         }
     }
 
-    async fn stop(&self, source: &Source, reason: String, lost_purge_ms: u64) -> Result<(), Error> {
+    async fn stop(&self, source: &Source, reason: String, unchecked_until_ms: u64) -> Result<(), Error> {
         tracing::error!(source = source.name, reason, "stopping the source");
-        let stop = Change::Stop(StopSource { revision: source.revision, reason: reason.clone(), lost_purge_ms });
+        let stop = Change::Stop(StopSource { revision: source.revision, reason: reason.clone(), unchecked_until_ms });
         let stopped = self.context.router.record_source_change(source.id, stop).await;
         stopped.map_err(|error| Error { message: format!("{reason}; stop the source: {error}"), ..error })
     }
@@ -55,7 +55,7 @@ impl Runner {
             Halt::Failed(error) => Err(error),
             Halt::Stop(reason) if reason == source.stop_reason => return,
             Halt::Stop(reason) => self.stop(source, reason, 0).await,
-            Halt::LostPurge(time_ms) => self.stop(source, lost_purge_reason(time_ms), time_ms).await,
+            Halt::Unchecked(gap) => self.stop(source, gap.stop_reason(), gap.until_ms).await,
         };
         let Err(error) = stopped else { return };
         let mut status = self.status.lock();
@@ -77,12 +77,4 @@ impl Runner {
             _ = async { assignment.wait_for(|now| now.partitions != partitions).await.map(drop) } => {}
         }
     }
-}
-
-fn lost_purge_reason(time_ms: u64) -> String {
-    let time = EventTime::from_nanos(i128::from(time_ms) * 1_000_000).unwrap_or(EventTime::MAX);
-    format!(
-        "the warehouse has lost the list of the records that were purged at {time}, and may have lost earlier lists, so old \
-         messages would bring these records back: restore the lists or repeat these purges, and then resume the source"
-    )
 }

@@ -415,6 +415,8 @@ def test_a_new_source_knows_the_purges_of_a_name_until_its_last_group_is_dropped
     granary.run("purge", "migrated", "--record=02", "--yes")
     granary.run("offline", "drop", "migrated", "--yes")
     granary.define(source("migrated", topic))
+    granary.wait_for("migrated", "stopped", "have got other record identifiers")
+    granary.source("resume", "migrated")
     assert granary.numbers("migrated") == [2, 5]
     assert len([*cluster.directory.rglob("purged-records/migrated/*")]) == 3
     delete()
@@ -424,30 +426,60 @@ def test_a_new_source_knows_the_purges_of_a_name_until_its_last_group_is_dropped
     assert granary.numbers("migrated") == [0, 1, 2, 5]
 
 
-def test_a_lost_list_of_purged_records_stops_the_source_and_a_displaced_list_does_not(granary, broker, cluster):
+def test_an_old_message_stops_the_source_if_the_list_of_a_later_purge_is_displaced_or_lost(granary, broker, cluster):
     def purge(record):
         granary.run("purge", "listed", "--record", record, "--yes")
-        return max(cluster.directory.rglob("purged-records/*/*"), key=lambda it: it.name)
+        return max(cluster.directory.rglob("purged-records/listed/*"), key=lambda it: it.name)
 
-    def read_again():
+    def check_stop(reason, numbers):
         granary.source("reset", "listed", "--start=beginning")
-        return granary.numbers("listed")
+        granary.wait_for("listed", "stopped", reason)
+        assert [it["n"] for it in granary.sql("SELECT n FROM listed ORDER BY n")] == numbers
 
-    broker.send(topic := broker.create_topic(), events(range(4)))
+    broker.send(topic := broker.create_topic(), [*events(range(4)), *events([5], note="new")])
     granary.define(group("listed"), source("listed", topic))
     granary.wait("listed")
+    granary.source("pause", "listed")
     first = purge(0)
+    broker.send(topic, events([4]))
     # A purge that has died leaves such a list. Each has 125,000 hashes, which fill a page, and 16 such lists fit into the warehouse.
     for number in range(17):
         first.with_name(f"{int(first.name[:20]) + 1:020}-{number}").write_bytes(b"\x12\xc0\x84\x3d" + bytes(1_000_000))
     second, _ = purge(1), purge(2)
-    assert not first.exists() and read_again() == [0, 3, 3]
+    granary.define(source("listed", topic, rest="AS SELECT *"))
+    granary.source("resume", "listed")
+    assert not first.exists() and granary.numbers("listed") == [3, 4]
+    check_stop("later purges have displaced", [3, 4])
+    assert granary.source("replay", "listed")["replayed"] == 0
+    assert "may belong to a purged record" in granary.rejected("listed")[0]["reason"]
+    check_stop("later purges have displaced", [3, 4])
     second.unlink()
-    granary.source("reset", "listed", "--start=beginning")
-    granary.wait_for("listed", "stopped", "has lost the list of the records that were purged")
+    check_stop("has lost the list of the records that were purged", [3, 4])
     purge(1)
     granary.source("resume", "listed")
-    assert granary.numbers("listed") == [0, 0, 3, 3, 3]
+    assert granary.numbers("listed") == [0, 3, 3, 4, 4, 5]
+
+
+def test_a_purged_record_does_not_come_back_under_another_identifier(granary, broker):
+    define = lambda select: granary.define(source("renamed", topic, rest=f"AS SELECT {select}"))
+    broker.send(topic := broker.create_topic(), [*events([0, 1]), *events([5], note="new")])
+    granary.define(group("renamed"), source("renamed", topic))
+    granary.wait("renamed")
+    granary.run("purge", "renamed", "--record=0", "--yes")
+    define("id + 10 AS id, at, n")
+    broker.send(topic, events([2]))
+    assert granary.source("replay", "renamed")["replayed"] == 0 and granary.numbers("renamed") == [1, 2]
+    granary.source("reset", "renamed", "--start=beginning")
+    granary.wait_for("renamed", "stopped", "have got other record identifiers")
+    granary.source("delete", "renamed")
+    define("id + 10 AS id, at, n")
+    granary.wait_for("renamed", "stopped", "have got other record identifiers")
+    granary.run("purge", "renamed", "--record=10", "--yes")
+    granary.source("resume", "renamed")
+    assert granary.numbers("renamed") == [1, 1, 2, 2]
+    granary.source("delete", "renamed")
+    define("id + 20 AS id, at, n")
+    granary.wait_for("renamed", "stopped", "have got other record identifiers")
 
 
 def test_too_many_rejected_messages_stop_the_source_and_none_is_lost(granary, broker):

@@ -49,6 +49,7 @@ impl CatalogState {
         let next = self.next_feature_group.checked_add(1);
         self.next_feature_group =
             next.ok_or_else(|| Error::new(ErrorKind::LimitExceeded, "feature group ids are used up"))?;
+        self.note_key_types(&group);
         self.names.extend(name_entry(&group));
         self.insert_group(group.clone());
         Ok(group)

@@ -34,10 +34,11 @@ impl CatalogState {
                 "the checked definition of a source has at most {DEFINITION_BYTES_MAX} bytes"
             )));
         }
-        let source = match self.sources.get(&command.name) {
+        let mut source = match self.sources.get(&command.name) {
             Some(old) => redefined(old, definition)?,
             None => self.new_source(command, definition)?,
         };
+        source.key_changed_at_ms = self.note_key(&source, command.now_ms);
         Arc::make_mut(&mut self.sources).insert(source.name.clone(), Arc::new(source));
         Ok(())
     }
@@ -61,14 +62,20 @@ impl CatalogState {
 
     pub(super) fn forget_purges_unless_needed(&mut self, name: &str) {
         if !self.keeps_purges(name) {
-            Arc::make_mut(&mut self.source_inheritance).last_purges.remove(&name.to_ascii_lowercase());
+            let (inheritance, name) = (Arc::make_mut(&mut self.source_inheritance), name.to_ascii_lowercase());
+            inheritance.last_purges.remove(&name);
+            inheritance.key_histories.remove(&name);
         }
     }
 
-    /// A group that is created again may read the same topic, so the purges of a name last until all its groups are dropped.
     fn keeps_purges(&self, name: &str) -> bool {
-        let mut named = self.groups.values().filter(|it| it.name.eq_ignore_ascii_case(name));
-        named.any(|it| it.takes_sources() && it.status != FeatureGroupStatus::Dropping)
+        self.groups_sharing_purges(name).next().is_some()
+    }
+
+    /// A group that is created again may read the same topic, so the purges of a name last until all its groups are dropped.
+    pub(super) fn groups_sharing_purges(&self, name: &str) -> impl Iterator<Item = &Arc<FeatureGroup>> {
+        let named = self.groups.values().filter(move |it| it.name.eq_ignore_ascii_case(name));
+        named.filter(|it| it.takes_sources() && it.status != FeatureGroupStatus::Dropping)
     }
 
     fn distrust_timestamps(&mut self, reader: &SourceDefinition, ranges: &[TimestampRange]) {
@@ -147,7 +154,7 @@ impl CatalogState {
             Change::SetPaused(false) => (source.is_paused, source.stop_reason) = (false, String::new()),
             Change::Reset(new) if new.number == run.number + 1 => {
                 let new = SourceRun { topic_id: run.topic_id, new_topic_runs: run.new_topic_runs, ..new.clone() };
-                (source.run, source.stop_reason) = (Some(new), String::new())
+                (source.run, source.stop_reason, source.unchecked_until_ms) = (Some(new), String::new(), 0)
             }
             Change::SetStart(start) if start.start_offsets.len() > SOURCE_PARTITIONS_MAX => {
                 return Err(Error::invalid(format!(
@@ -159,7 +166,7 @@ impl CatalogState {
             }
             Change::Stop(stop) if stop.revision == source.revision => {
                 source.stop_reason.clone_from(&stop.reason);
-                source.lost_purge_ms = source.lost_purge_ms.max(stop.lost_purge_ms);
+                source.unchecked_until_ms = source.unchecked_until_ms.max(stop.unchecked_until_ms);
             }
             Change::DistrustTimestamps(change) => {
                 self.distrust_timestamps(source.definition(), &change.ranges);

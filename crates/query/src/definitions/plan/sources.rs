@@ -17,8 +17,12 @@ impl Rehearsal<'_> {
         let wanted = parse(self.planner, statement, parse_options(statement)?, &|name| self.find(name))?;
         self.plan.sources.push(statement.name.clone());
         let present = self.state.sources().find(|source| source.name == statement.name).cloned();
-        let command =
-            DefineSource { name: statement.name.clone(), definition: Some(wanted.clone()), ..Default::default() };
+        let command = DefineSource {
+            name: statement.name.clone(),
+            definition: Some(wanted.clone()),
+            now_ms: self.store.now_ms,
+            ..Default::default()
+        };
         let Some(present) = present else {
             self.create_source(&command, &wanted).map_err(|error| statement.named.locate(error))?;
             let SourceDefinition { topic, feature_group, start, .. } = &wanted;
