@@ -20,6 +20,8 @@ pub(crate) struct Message {
     pub(crate) timestamp_ms: Option<i64>,
     pub(crate) key: Option<Vec<u8>>,
     pub(crate) value: Option<Vec<u8>>,
+    /// The id of the broker that has served the message; `None` for a stored message.
+    pub(crate) broker: Option<i32>,
 }
 
 impl Message {

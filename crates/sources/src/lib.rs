@@ -7,7 +7,7 @@
 //! * `consumer` starts a `runner` for each source, whose `supervisor` runs one `session` after the other.
 //! * A session makes a `claim` in all shards, and then writes what the `reader` reads. `lag` measures how far it is behind.
 //! * `format` turns messages into JSON, `mapping` turns JSON into the values of features, and `encoder` into writes.
-//! * `start` finds the offsets at which a run begins.
+//! * `start` finds the offsets at which a run begins, and `topic_check` notices a topic that was created again.
 //! * `rejected` has the records of the messages that do not fit, `rejected_group` reads these records, and `replay` tries their
 //!   messages again, unless `history` knows a later write.
 //! * `purges` recognises the messages of purged records, and `dating` says when a message was produced.
@@ -33,6 +33,7 @@ mod runner;
 mod session;
 mod start;
 mod supervisor;
+mod topic_check;
 
 pub use consumer::Consumer;
 pub use context::{Context, LoadConnections};

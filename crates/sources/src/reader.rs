@@ -1,6 +1,6 @@
 //! The reader: a thread that reads the claimed partitions, and encodes their messages while the session writes earlier ones.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +17,7 @@ use crate::halt::Halt;
 use crate::kafka::partitions::Partitions;
 use crate::kafka::{Message, spawn_thread};
 use crate::rejected::{MessageId, Rejected};
+use crate::topic_check::{Landmark, check_fingerprint};
 
 /// The messages that are read and not yet written take about twice as much memory: as they came, and as writes.
 pub(crate) const BUFFER_BYTES: usize = 8 << 20;
@@ -42,6 +43,9 @@ pub(crate) struct Piece {
     pub(crate) first_messages: BTreeMap<u32, MessageFingerprint>,
     /// Also those of skipped messages, in milliseconds since the Unix epoch.
     pub(crate) future_timestamps: Vec<i64>,
+    /// For the check of the topic, which comes before pieces are appended: the brokers of all messages, and the last message.
+    pub(crate) brokers: BTreeSet<i32>,
+    pub(crate) last_message: Option<Landmark>,
     permits: Vec<OwnedSemaphorePermit>,
 }
 
@@ -128,10 +132,12 @@ impl Reader {
             futures::executor::block_on(Arc::clone(&self.buffer).acquire_many_owned(bytes.min(BUFFER_BYTES) as u32));
         let mut piece = Piece { permits: Vec::from_iter(permit), ..Piece::default() };
         // A reader begins at the last message that was written, to see whether the topic still has this very message.
-        messages.iter().try_for_each(|message| check_fingerprint(&self.progress[&message.partition], message))?;
+        messages.iter().try_for_each(|message| check_fingerprint(self.progress[&message.partition].last, message))?;
         for message in messages.iter().filter(|it| self.progress[&it.partition].last.is_none()) {
             piece.first_messages.entry(message.partition).or_insert_with(|| fingerprint(message));
         }
+        piece.brokers = messages.iter().filter_map(|it| it.broker).collect();
+        piece.last_message = messages.last().map(|it| (it.partition, fingerprint(it)));
         piece.progress = self.progress_after(&messages, partitions.positions());
         messages.retain(|it| {
             it.offset >= self.progress[&it.partition].next_offset
@@ -196,17 +202,6 @@ fn fingerprint(message: &Message) -> MessageFingerprint {
     MessageFingerprint { offset: message.offset, hash: message.hash() }
 }
 
-fn check_fingerprint(progress: &PartitionProgress, message: &Message) -> Result<(), Halt> {
-    let Message { partition, offset, .. } = message;
-    match progress.last {
-        Some(last) if last.offset == *offset && last.hash != message.hash() => Err(Halt::Stop(format!(
-            "the topic was created again or has lost messages, because another message is now at an offset that was read: \
-             partition={partition} offset={offset}"
-        ))),
-        _ => Ok(()),
-    }
-}
-
 /// Reads the last message of some partitions again, as far as Kafka returns these messages. Blocks.
 pub(crate) fn check_last_messages(
     progress: &[PartitionProgress],
@@ -219,7 +214,7 @@ pub(crate) fn check_last_messages(
     let partitions = open(progress.iter().filter_map(|it| Some((it.partition, it.last?.offset))).collect())?;
     for _ in 0..RECHECK_MESSAGES_MAX {
         let Ok(Some(message)) = partitions.next(RECHECK_TIMEOUT) else { break };
-        unchecked.remove(&message.partition).map_or(Ok(()), |it| check_fingerprint(it, &message))?;
+        unchecked.remove(&message.partition).map_or(Ok(()), |it| check_fingerprint(it.last, &message))?;
         if unchecked.is_empty() {
             break;
         }

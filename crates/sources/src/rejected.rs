@@ -79,6 +79,7 @@ impl Rejected {
             rejected_at_us: record.event_time.micros(),
             reason: reason.text(),
             message: Message {
+                broker: None,
                 partition: id.partition,
                 offset: id.offset,
                 timestamp_ms: number("timestamp_ms"),

@@ -23,6 +23,7 @@ use crate::purges::Verdict;
 use crate::reader::{BUFFER_BYTES, Origin, Piece, Reader, check_last_messages, reject};
 use crate::runner::Runner;
 use crate::start::{check_partition_count, fix_start};
+use crate::topic_check::{KnownTopic, TopicCheck, check_topic_id};
 
 const ADVANCE_INTERVAL: Duration = Duration::from_secs(1);
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -87,6 +88,7 @@ impl<'a> Session<'a> {
         let sample = runner.member.sample_after(runner.context.runtime.instant(), None).await;
         self.check_topic(&sample, &progress)?;
         let starts = progress.values().map(|it| first_offset(it, &sample)).collect::<Result<Vec<_>, _>>()?;
+        let topic_check = self.start_topic_check(&sample, &progress)?;
         let (connection, group, topic) =
             (runner.connection.clone(), runner.group.clone(), self.source().definition().topic.clone());
         let (runtime, buffer) = (runner.context.runtime.clone(), Arc::new(Semaphore::new(BUFFER_BYTES)));
@@ -96,24 +98,40 @@ impl<'a> Session<'a> {
         let read = reader.start(move || Partitions::open(&connection, &group, &topic, starts))?;
         let (sender, confirmed) = mpsc::unbounded_channel();
         tokio::select! {
-            Err(halt) = self.confirm_definitions(read, sender) => Err(halt),
+            Err(halt) = self.confirm(read, &topic_check, sender) => Err(halt),
             halt = self.write_pieces(confirmed) => halt,
         }
     }
 
-    /// Passes on the pieces whose definitions were still current after their messages were read. So a message that is produced after
-    /// a change never meets the earlier definitions. The reader's buffer bounds both channels.
-    async fn confirm_definitions(
+    /// The sample has all partitions of `progress`.
+    fn start_topic_check(
+        &self,
+        sample: &Sample,
+        progress: &BTreeMap<u32, PartitionProgress>,
+    ) -> Result<TopicCheck, Error> {
+        let mut last_messages = progress.values().filter_map(|it| Some((it.partition, it.last?)));
+        let landmark = last_messages.find(|(partition, last)| last.offset >= sample.begins[*partition as usize]);
+        let (name, id) = (self.source().definition().topic.clone(), self.source().run().topic_id.clone());
+        let (connection, group, topic) = (self.runner.connection.clone(), self.runner.group.clone(), name.clone());
+        TopicCheck::start(KnownTopic { name, id, landmark }, move || Partitions::connect(&connection, &group, &topic))
+    }
+
+    /// Passes on the pieces whose definitions and topic were still current after their messages were read. So a message that is produced
+    /// after a change never meets the earlier definitions. The reader's buffer bounds both channels.
+    async fn confirm(
         &self,
         mut read: mpsc::UnboundedReceiver<Result<Piece, Halt>>,
+        topic_check: &TopicCheck,
         confirmed: mpsc::UnboundedSender<Result<Piece, Halt>>,
     ) -> Result<(), Halt> {
         let mut pieces = Vec::new();
         while read.recv_many(&mut pieces, usize::MAX).await > 0 {
-            let catalog = self.runner.context.router.current_catalog().await?;
-            if !self.runner.has_definitions(&catalog, &self.encoder.definitions) {
+            let (catalog, topic) =
+                tokio::join!(self.runner.context.router.current_catalog(), topic_check.confirm(&pieces));
+            if !self.runner.has_definitions(&*catalog?, &self.encoder.definitions) {
                 return Err(Halt::Changed);
             }
+            topic?;
             pieces.drain(..).for_each(|piece| drop(confirmed.send(piece)));
         }
         Ok(())
@@ -273,13 +291,7 @@ impl<'a> Session<'a> {
     }
 
     fn check_topic(&self, sample: &Sample, progress: &BTreeMap<u32, PartitionProgress>) -> Result<(), Halt> {
-        let ids = [&self.source().run().topic_id, &sample.topic_id];
-        if ids[0] != ids[1] && ids.iter().all(|id| !id.is_empty()) {
-            return Err(Halt::Stop(format!(
-                "the topic was deleted and created again: old_id={} new_id={}",
-                ids[0], ids[1]
-            )));
-        }
+        check_topic_id(&self.source().run().topic_id, &sample.topic_id)?;
         check_partition_count(sample)?;
         for PartitionProgress { partition, next_offset, .. } in progress.values() {
             if let Some(end) = sample.ends.get(*partition as usize).filter(|end| *end < next_offset) {

@@ -2,6 +2,7 @@
 
 import base64
 import concurrent.futures
+import contextlib
 import json
 import os
 import time
@@ -11,7 +12,7 @@ import pytest
 from confluent_kafka import TopicPartition
 from confluent_kafka.admin import NewPartitions
 
-from brokers import Gateway, write_connections
+from brokers import Broker, Gateway, MockCluster, write_connections
 from restores import CONFLICT, IN_USE, INVALID, time_text
 from secured import TIME, Cluster
 from servers import paused, wait_until
@@ -114,6 +115,30 @@ def test_a_topic_that_was_created_again_stops_the_source(granary, broker, name, 
     broker.delete_topic(topic)
     broker.send(broker.create_topic(name=topic), events(range(20, 50)))
     granary.wait_for(name, "stopped", "created again")
+
+
+class MockBroker(MockCluster):
+    BROKERS = (1,)
+
+
+@pytest.mark.parametrize("name", ["with_ids", "without_ids"])
+def test_no_message_is_written_of_a_topic_that_was_created_again_between_two_fetches(granary, broker, cluster, tmp_path, name):
+    """The gateway changes to a second broker, whose topic has the same name and more messages. The consumer gets no offsets, so its
+    regular look at the topic cannot come first."""
+    with contextlib.ExitStack() as stack:
+        old, new = (stack.enter_context(MockBroker() if name == "with_ids" else Broker(tmp_path / it, is_own=True)) for it in "ab")
+        old.send(old.create_topic(name="reborn"), events(range(3)))
+        new.send(new.create_topic(name="reborn"), events(range(10, 20)))
+        gateway = stack.enter_context(Gateway(old))
+        cluster.connect(**{name: {"brokers": [gateway.address]}})
+        granary.define(group(name), source(name, "reborn", connection=name))
+        assert granary.numbers(name) == [0, 1, 2]
+        gateway.passes[Gateway.LIST_OFFSETS].clear()
+        stack.callback(gateway.passes[Gateway.LIST_OFFSETS].set)
+        gateway.lead_to(new)
+        granary.wait_for(name, "stopped", "created again")
+        assert [it["n"] for it in granary.sql(f"SELECT n FROM {name} ORDER BY n")] == [0, 1, 2]
+        granary.source("delete", name)
 
 
 def test_a_topic_that_was_created_again_before_the_first_progress_stops_the_source(granary, broker):
@@ -295,10 +320,10 @@ def test_a_reset_does_not_take_a_slow_broker_for_a_new_topic(granary, broker, cl
         cluster.connect(slow={"brokers": [gateway.address]})
         granary.define(group("slow"), source("slow", topic, connection="slow"))
         granary.wait("slow")
-        gateway.passes_fetches.clear()
+        gateway.passes[Gateway.FETCH].clear()
         granary.source("reset", "slow", "--start=beginning")
         granary.wait_for("slow", "waiting", "the brokers do not return a message")
-        gateway.passes_fetches.set()
+        gateway.passes[Gateway.FETCH].set()
         granary.wait("slow")
         granary.define(source("slow", topic, connection="slow", rest="AS SELECT *"))
         granary.source("replay", "slow")

@@ -53,13 +53,15 @@ class Topics(contextlib.ExitStack):
 class Broker(Topics):
     """Has transactions and the administration of topics. noida-db has no ids of topics."""
 
-    def __init__(self, directory):
+    def __init__(self, directory, is_own=False):
+        """With `is_own`, GRANARY_BROKERS is ignored."""
         super().__init__()
-        self.address = os.environ.get("GRANARY_BROKERS") or self.start(directory)
+        self.address = not is_own and os.environ.get("GRANARY_BROKERS") or self.start(directory)
         self.admin = AdminClient({"bootstrap.servers": self.address, "log_level": 0})
         self.admin.list_topics(timeout=60)
 
     def start(self, directory):
+        directory.mkdir(exist_ok=True)
         # The command of the package is a launcher, whose child would outlive it.
         port, program = free_ports(1), pathlib.Path(noida_db.__file__).with_name("noida-db")
         command = [program, "start", "--only", "kafka", "--kafka-port", str(port), "--data-dir", directory / "broker"]
@@ -138,24 +140,28 @@ def frame(body):
 class Gateway(Serving, socketserver.TCPServer):
     """In front of one broker on 127.0.0.1. With a password, it passes on no request before the client has logged in by SASL.
 
-    It replaces the broker's address in responses, so its `host` must have nine characters too. Fetches wait while the event
-    `passes_fetches` is cleared.
+    It replaces the broker's address in responses, so its `host` must have nine characters too. Fetches and requests for offsets
+    wait while their event in `passes` is cleared. After `lead_to`, open connections lead to the other broker too.
     """
 
-    FETCH, API_VERSIONS, SASL_HANDSHAKE, SASL_AUTHENTICATE, AUTHENTICATION_FAILED = 1, 18, 17, 36, 58
+    FETCH, LIST_OFFSETS, API_VERSIONS, SASL_HANDSHAKE, SASL_AUTHENTICATE, AUTHENTICATION_FAILED = 1, 2, 18, 17, 36, 58
 
     class Handler(socketserver.StreamRequestHandler):
         def handle(self):
-            gateway = self.server
-            with socket.create_connection(("127.0.0.1", gateway.broker_port)) as broker, broker.makefile("rb") as responses:
+            gateway, brokers = self.server, {}
+            with contextlib.ExitStack() as connections:
                 self.login, self.is_known = None, not gateway.password
                 while request := read_frame(self.rfile):
                     key = int.from_bytes(request[:2], "big")
                     if key in (gateway.SASL_HANDSHAKE, gateway.SASL_AUTHENTICATE):
                         self.wfile.write(frame(request[4:8] + self.authenticate(key, request)))
                     elif self.is_known or key == gateway.API_VERSIONS:
-                        if key == gateway.FETCH:
-                            gateway.passes_fetches.wait()
+                        if key in gateway.passes:
+                            gateway.passes[key].wait()
+                        if (broker_port := gateway.broker_port) not in brokers:
+                            broker = connections.enter_context(socket.create_connection(("127.0.0.1", broker_port)))
+                            brokers[broker_port] = broker, connections.enter_context(broker.makefile("rb"))
+                        broker, responses = brokers[broker_port]
                         broker.sendall(frame(request))
                         addresses = (host.encode() + port.to_bytes(4, "big") for host, port in (broker.getpeername(), gateway.server_address))
                         self.wfile.write(frame(read_frame(responses).replace(*addresses)))
@@ -192,11 +198,16 @@ class Gateway(Serving, socketserver.TCPServer):
 
     def __init__(self, broker, password=None, host="127.0.0.1", **tls):
         super().__init__((host, 0), self.Handler)
-        self.broker_port, self.password = int(broker.address.rsplit(":", 1)[1]), password
-        self.passes_fetches = threading.Event()
-        self.passes_fetches.set()
+        self.lead_to(broker)
+        self.password = password
+        self.passes = {key: threading.Event() for key in (self.FETCH, self.LIST_OFFSETS)}
+        for event in self.passes.values():
+            event.set()
         self.serve(**tls)
         self.address = f"{host}:{self.port}"
+
+    def lead_to(self, broker):
+        self.broker_port = int(broker.address.rsplit(":", 1)[1])
 
 
 class Registry(Serving, http.server.HTTPServer):

@@ -9,9 +9,13 @@ use rdkafka::error::{KafkaError, RDKafkaErrorCode};
 use rdkafka::{ClientContext, Message as _, Offset, TopicPartitionList};
 
 use super::connection::Connection;
-use super::{LastError, Message};
+use super::{LastError, Message, topic_id};
 
 const FIRST_POLL: Duration = Duration::from_millis(100);
+const METADATA_TIMEOUT: Duration = Duration::from_secs(10);
+/// A broker returns at least one batch. A request waits for the fetch before it, so no fetch may wait long.
+const SINGLE_MESSAGES: [(&str, &str); 3] =
+    [("max.partition.fetch.bytes", "16384"), ("queued.min.messages", "1"), ("fetch.wait.max.ms", "10")];
 
 pub(crate) struct Partitions(BaseConsumer<Callbacks>);
 
@@ -34,6 +38,42 @@ impl Partitions {
         open().map_err(|error| LastError::default().explain("read from Kafka", error))
     }
 
+    /// A client without partitions, for [`Self::fetch`] and [`Self::topic_id`].
+    pub(crate) fn connect(connection: &Connection, group: &str, topic: &str) -> Result<Self, Error> {
+        let mut config = connection.client_config(group);
+        config.extend(SINGLE_MESSAGES.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        let client = config.create_with_context(Callbacks::default());
+        let client = Self(client.map_err(|error| LastError::default().explain("read from Kafka", error))?);
+        client.0.fetch_metadata(Some(topic), METADATA_TIMEOUT).map_err(|error| client.failure(error))?;
+        Ok(client)
+    }
+
+    /// As [`Self::first`], for any partition.
+    pub(crate) fn fetch(
+        &self,
+        topic: &str,
+        partition: u32,
+        offset: u64,
+        timeout: Duration,
+    ) -> Result<Option<Message>, Error> {
+        let mut list = TopicPartitionList::new();
+        let added = list.add_partition_offset(topic, partition as i32, Offset::Offset(offset as i64));
+        added.and_then(|()| self.0.assign(&list)).map_err(|error| self.failure(error))?;
+        let message = self.first(offset, timeout)?;
+        self.0.unassign().map(|()| message).map_err(|error| self.failure(error))
+    }
+
+    /// The id that a broker has for a topic; empty if the broker has no ids.
+    pub(crate) fn topic_id(&self, topic: &str, broker: i32, timeout: Duration) -> Result<String, Error> {
+        // Errors and logs would pile up in the client's queue.
+        while self.0.poll(Duration::ZERO).is_some() {}
+        topic_id::fetch(self.0.client(), broker, topic, timeout).map_err(|error| self.failure(error))
+    }
+
+    fn failure(&self, error: impl std::fmt::Display) -> Error {
+        self.0.context().0.explain("read from Kafka", error)
+    }
+
     /// The next message, if one arrives in time.
     ///
     /// # Errors
@@ -46,8 +86,9 @@ impl Partitions {
                 timestamp_ms: message.timestamp().to_millis(),
                 key: message.key().map(<[u8]>::to_vec),
                 value: message.payload().map(<[u8]>::to_vec),
+                broker: topic_id::broker_of(&message),
             })),
-            Some(Err(error)) if !is_of_one_broker(&error) => Err(self.0.context().0.explain("read from Kafka", error)),
+            Some(Err(error)) if !is_of_one_broker(&error) => Err(self.failure(error)),
             Some(Err(_)) | None => Ok(None),
         }
     }

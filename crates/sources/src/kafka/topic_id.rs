@@ -1,4 +1,4 @@
-//! Asks for the id of a topic, which changes when the topic is created again. rdkafka 0.40 has no wrapper for this call.
+//! Asks for the id of a topic, which changes when the topic is created again. rdkafka 0.40 has no wrappers for these calls.
 #![expect(unsafe_code, reason = "librdkafka only has a C interface")]
 
 use std::ffi::{CStr, CString, c_char};
@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use rdkafka::bindings as c;
 use rdkafka::client::{Client, ClientContext};
+use rdkafka::message::BorrowedMessage;
 
 /// Calls a function of librdkafka that destroys an object, when it is dropped.
 struct Owned<T>(*mut T, unsafe extern "C" fn(*mut T));
@@ -17,6 +18,12 @@ impl<T> Drop for Owned<T> {
             unsafe { self.1(self.0) }
         }
     }
+}
+
+/// The broker from which a message was fetched, and which can be asked for the id of the message's topic.
+pub(super) fn broker_of(message: &BorrowedMessage<'_>) -> Option<i32> {
+    // SAFETY: the pointer is valid as long as the message.
+    Some(unsafe { c::rd_kafka_message_broker_id(message.ptr()) }).filter(|broker| *broker >= 0)
 }
 
 /// The id in hexadecimal, as `broker` knows it; empty if that broker is older than Kafka 2.8.
