@@ -15,7 +15,7 @@ use super::feature_groups::new_group;
 use crate::sources::{SOURCE_PARTITIONS_MAX, last_purge_ms, unknown_source, writes_to};
 use crate::{CatalogState, Error as CatalogError};
 
-/// Each source takes two threads and some connections in every consumer.
+/// Each source takes three threads and some connections in every consumer.
 const SOURCES_MAX: usize = 200;
 const FORMER_TOPICS_MAX: usize = 200;
 const DEFINITION_BYTES_MAX: usize = 64 << 10;

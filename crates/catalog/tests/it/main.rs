@@ -10,6 +10,7 @@ mod properties;
 mod restore;
 mod search;
 mod services;
+mod source_keys;
 mod state;
 mod updates;
 mod view;

@@ -1,0 +1,81 @@
+//! Tests of the time at which the messages of a source have got other record identifiers.
+
+use granary_catalog::rejected_group;
+use granary_proto::internal::meta_command::Command;
+use granary_proto::internal::{DefineSource, DeleteSource};
+use granary_proto::v1::{ExpressionVariable, FeatureType, SourceDefinition, SourceOutput};
+
+use crate::commands::{Meta, NOW_MS, create_at, delete, feature, online};
+
+/// A catalog with the group `users`, whose key is the String `id`.
+fn with_users() -> Meta {
+    let mut meta = Meta::new();
+    meta.create(create_at(online("users"), NOW_MS)).expect("a new group");
+    meta
+}
+
+/// Defines a source that takes the key from a field, or else from `*`. Returns its `key_changed_at_ms`.
+fn define(meta: &mut Meta, (name, topic): (&str, &str), field: Option<&str>, now_ms: u64) -> u64 {
+    let view = meta.state.view();
+    let group = view.group("users").expect("the group exists");
+    let field = field.map(|name| ExpressionVariable { name: name.to_owned(), ..Default::default() });
+    let definition = SourceDefinition {
+        feature_group: group.name.clone(),
+        feature_group_id: group.id.0,
+        topic: topic.to_owned(),
+        outputs: Vec::from_iter(field.map(|it| SourceOutput {
+            feature: "id".into(),
+            field: Some(it),
+            expression: None,
+        })),
+        has_wildcard: true,
+        ..Default::default()
+    };
+    let (request, retention_seconds) = rejected_group(name, group, 0);
+    let (definition, rejected_group) = (Some(definition), Some(create_at(request, NOW_MS)));
+    let command = DefineSource { name: name.to_owned(), definition, rejected_group, retention_seconds, now_ms };
+    meta.apply(Command::DefineSource(Box::new(command))).expect("the source is valid");
+    meta.state.view().source(name).expect("the source exists").key_changed_at_ms
+}
+
+fn delete_source(meta: &mut Meta, name: &str) {
+    meta.apply(Command::DeleteSource(DeleteSource { name: name.to_owned(), now_ms: NOW_MS })).expect("it exists");
+}
+
+#[test]
+fn only_another_key_for_the_same_topic_is_a_change() {
+    let (mut meta, first) = (with_users(), ("first", "logins"));
+    assert_eq!(define(&mut meta, first, None, 10), 0);
+    assert_eq!(define(&mut meta, first, Some("id"), 20), 0);
+    assert_eq!(define(&mut meta, ("second", "orders"), Some("buyer"), 30), 0);
+    assert_eq!(define(&mut meta, first, Some("user"), 40), 40);
+    assert_eq!(define(&mut meta, first, None, 5), 41, "a return to the old key, by a clock that is behind");
+    delete_source(&mut meta, "first");
+    meta.restart();
+    assert_eq!(define(&mut meta, first, None, 60), 41);
+    assert_eq!(define(&mut meta, ("third", "orders"), Some("seller"), 70), 70);
+    assert_eq!(define(&mut meta, ("second", "orders"), Some("buyer"), 80), 0);
+}
+
+#[test]
+fn a_group_with_other_types_of_key_is_a_change_for_all_topics() {
+    let mut meta = with_users();
+    for (kind, changed_at_ms) in [(FeatureType::String, 0), (FeatureType::Integral, NOW_MS + 1)] {
+        let mut request = online("users");
+        request.features[0] = feature("id", kind);
+        meta.apply(delete("users")).expect("no source writes to the group");
+        meta.create(create_at(request, NOW_MS + 1)).expect("the name is free");
+        assert_eq!(define(&mut meta, ("source", &format!("{kind:?}")), None, NOW_MS + 2), changed_at_ms);
+        delete_source(&mut meta, "source");
+    }
+}
+
+#[test]
+fn a_forgotten_topic_is_a_change() {
+    let mut meta = with_users();
+    for number in 1..=201 {
+        let changed_at_ms = define(&mut meta, ("source", &number.to_string()), None, number);
+        assert_eq!(changed_at_ms, if number <= 200 { 0 } else { 201 });
+        delete_source(&mut meta, "source");
+    }
+}
