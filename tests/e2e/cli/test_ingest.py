@@ -93,6 +93,14 @@ def test_a_number_of_json_is_no_base64_and_no_integer_is_rounded(server, name, t
     assert subprocess.run(unreachable, capture_output=True, timeout=90).returncode == 4
 
 
+def test_no_integer_of_a_list_in_parquet_is_rounded(server, name, tmp_path):
+    server.granary("define", f'CREATE FEATURE GROUP "{name}" (id Integral KEY, xs List<Fractional>)')
+    pandas.DataFrame({"id": [1, 2], "xs": [[2**53], [1, 2**53 + 1]]}).to_parquet(tmp_path / "rows.parquet", index=False)
+    command = [binary(), "ingest", tmp_path / "rows.parquet", "--group", name, "--endpoint", server.endpoint]
+    done = subprocess.run(command, capture_output=True, text=True, timeout=90)
+    assert done.returncode == 2 and "row 2" in done.stderr and "cannot hold 9007199254740993 exactly" in done.stderr, done
+
+
 def test_an_ingest_that_was_killed_can_be_run_again(server, name, tmp_path):
     create(server, name, kinds={"at": "Fractional", "x": "Integral"})
     count, records = 4_000, 1_000

@@ -8,7 +8,7 @@ use granary_client::{Put, Write};
 use granary_ingest::columns::{features_of, missing_features, values_of};
 use granary_ingest::{CsvOptions, Format, InputFile, LocalZone, OpenFile, PartitionValues, RowReader};
 use granary_types::record::RawValue;
-use granary_types::{Error, EventTime, FeatureGroup};
+use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureType, FeatureValue};
 
 use super::reader::{Position, Rows};
 use crate::cli::files::missing_features_warning;
@@ -53,6 +53,9 @@ impl RecordReader {
 
     fn to_puts(&self, batch: &RecordBatch) -> Result<Vec<Write>, Error> {
         let mut columns = values_of(&self.group, batch, self.zone)?;
+        for (feature, values) in &columns {
+            values.iter().flatten().try_for_each(|value| check_integer_elements(feature, value))?;
+        }
         let event_times = columns.iter().filter(|(feature, _)| feature.ordinal == self.group.event_time);
         let seconds = |time: &RawValue| EventTime::parse_seconds(&time.clone().into_texts().concat()).ok();
         EventTime::check_not_months(event_times.flat_map(|(_, times)| times).flatten().map_while(seconds))?;
@@ -62,6 +65,15 @@ impl RecordReader {
         });
         Ok(puts.collect())
     }
+}
+
+/// A put has a collection of integers as texts, and the store would round a text for a feature of floats.
+fn check_integer_elements(feature: &Feature, value: &RawValue) -> Result<(), Error> {
+    let has_integers = matches!(value, RawValue::Packed(packed) if packed.view().kind() == FeatureType::Integral);
+    if has_integers && matches!(feature.kind, FeatureType::Fractional | FeatureType::Float32) {
+        FeatureValue::of(feature, value.clone())?;
+    }
+    Ok(())
 }
 
 struct Records {
