@@ -10,7 +10,7 @@ use granary_auth::{Action, Caller, Resource};
 use granary_catalog::SOURCES_VERSION;
 use granary_proto::internal::AddPurge;
 use granary_proto::v1::{ListPurgedRecordsRequest, ListPurgedRecordsResponse, PurgedRecords};
-use granary_types::{ApiError, ErrorKind, FeatureGroup, WriteStamp};
+use granary_types::{ErrorKind, FeatureGroup, WriteStamp};
 use object_store::{ObjectMeta, ObjectStoreExt};
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
@@ -22,6 +22,7 @@ use crate::{Context, Error};
 /// A record takes 8 bytes here, and 16 bytes in a consumer.
 const KEPT: Limit = Limit { purges: 10_000, bytes: 16_200_000 };
 const PAGE: Limit = Limit { purges: 100, bytes: 1 << 20 };
+const CHECKSUM_BYTES: usize = 8;
 /// An attempt fails if another purge of the group comes first.
 const ATTEMPTS_MAX: usize = 32;
 
@@ -85,11 +86,11 @@ impl Context {
         mut list: PurgedRecords,
     ) -> Result<Vec<ObjectMeta>, Error> {
         let mut older = self.lists_of(group).await?;
-        older.truncate(KEPT.count_dropped(&older, list.encoded_len() as u64));
+        older.truncate(KEPT.count_dropped(&older, (list.encoded_len() + CHECKSUM_BYTES) as u64));
         list.dropped_until_ms = older.last().and_then(time_of).unwrap_or(0);
         let name = format!("{:020}-{}", list.purged_at_ms, job.state.borrow().id);
         let path = self.warehouse.purged_records_directory(group)?.join(name);
-        self.warehouse.object_store().put(&path, list.encode_to_vec().into()).await?;
+        self.warehouse.object_store().put(&path, encode(&list).into()).await?;
         Ok(older)
     }
 
@@ -112,8 +113,10 @@ impl Context {
         let (page, later) = lists.split_at(PAGE.count(lists.iter()));
         for ObjectMeta { location, .. } in page {
             let bytes = self.warehouse.object_store().get(location).await?.bytes().await?;
-            let damaged = |error| ApiError::new(ErrorKind::Corrupt, format!("decode {location}: {error}"));
-            response.purges.push(PurgedRecords::decode(bytes).map_err(damaged)?);
+            match decode(&bytes) {
+                Some(list) => response.purges.push(list),
+                None => tracing::warn!(%location, "a list of purged records is damaged, and counts as lost"),
+            }
         }
         if let Some(last) = page.last().filter(|_| !later.is_empty()) {
             last.location.filename().unwrap_or_default().clone_into(&mut response.next_page_token);
@@ -148,6 +151,18 @@ impl Context {
     }
 }
 
+/// The message, and then its XXH3 in little-endian. One wrong bit in a hash would bring a purged record back.
+fn encode(list: &PurgedRecords) -> Vec<u8> {
+    let mut bytes = list.encode_to_vec();
+    bytes.extend(xxh3_64(&bytes).to_le_bytes());
+    bytes
+}
+
+fn decode(bytes: &[u8]) -> Option<PurgedRecords> {
+    let (message, checksum) = bytes.split_last_chunk::<CHECKSUM_BYTES>()?;
+    PurgedRecords::decode(message).ok().filter(|_| xxh3_64(message).to_le_bytes() == *checksum)
+}
+
 /// The time of the purge, in milliseconds since the Unix epoch.
 fn time_of(list: &ObjectMeta) -> Option<u64> {
     list.location.filename()?.split_once('-')?.0.parse().ok()
@@ -156,6 +171,18 @@ fn time_of(list: &ObjectMeta) -> Option<u64> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_list_with_a_wrong_bit_or_without_its_end_is_not_read() {
+        let list = PurgedRecords { purged_at_ms: 20, hashes: vec![1, 2], previous_ms: 10, dropped_until_ms: 5 };
+        let bytes = encode(&list);
+        assert_eq!(decode(&bytes), Some(list));
+        for bit in 0..8 * bytes.len() {
+            let mut damaged = bytes.clone();
+            damaged[bit / 8] ^= 1 << (bit % 8);
+            assert_eq!((decode(&damaged), decode(&bytes[..bit / 8])), (None, None), "bit {bit}");
+        }
+    }
 
     #[test]
     fn a_new_list_displaces_the_oldest_lists() {

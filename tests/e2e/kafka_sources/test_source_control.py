@@ -467,9 +467,9 @@ def test_an_old_message_stops_the_source_if_the_list_of_a_later_purge_is_displac
     granary.source("pause", "listed")
     first = purge(0)
     broker.send(topic, events([4]))
-    # A purge that has died leaves such a list. Each has 125,000 hashes, which fill a page, and 16 such lists fit into the warehouse.
+    # No purge of the chain has these lists. Each is as large as 125,000 hashes, which fill a page, and 16 such lists fit into the warehouse.
     for number in range(17):
-        first.with_name(f"{int(first.name[:20]) + 1:020}-{number}").write_bytes(b"\x12\xc0\x84\x3d" + bytes(1_000_000))
+        first.with_name(f"{int(first.name[:20]) + 1:020}-{number}").write_bytes(bytes(1_000_000))
     second, _ = purge(1), purge(2)
     granary.define(source("listed", topic, rest="AS SELECT *"))
     granary.source("resume", "listed")
@@ -478,7 +478,7 @@ def test_an_old_message_stops_the_source_if_the_list_of_a_later_purge_is_displac
     assert granary.source("replay", "listed")["replayed"] == 0
     assert "may belong to a purged record" in granary.rejected("listed")[0]["reason"]
     check_stop("later purges have displaced", [3, 4])
-    second.unlink()
+    second.write_bytes(second.read_bytes()[:-1])
     check_stop("has lost the list of the records that were purged", [3, 4])
     purge(1)
     granary.source("resume", "listed")
