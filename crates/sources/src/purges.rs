@@ -58,20 +58,21 @@ impl Purges {
         Self { query_service, group, source, lists: OnceCell::new() }
     }
 
-    /// Compares a message with the purges of its record.
+    /// Compares a message with the purges of its record, which is `None` if the message's key cannot be read.
     ///
     /// # Errors
     /// `Unavailable` if the query service fails.
-    pub(crate) async fn judge(&self, record: &RecordIdentifier, message: Dating) -> Result<Verdict, Error> {
+    pub(crate) async fn judge(&self, record: Option<&RecordIdentifier>, message: Dating) -> Result<Verdict, Error> {
         let latest_ms = message.latest_ms.max(0).cast_unsigned();
         let earliest_ms = if message.trusted_ms.is_some() { latest_ms } else { 0 };
         if earliest_ms >= self.source.purged_at_ms {
             return Ok(Verdict::New);
         }
         let Lists { records, gap } = self.lists.get_or_try_init(|| self.load()).await?;
-        let hash = xxh3_64(record.as_bytes());
-        let last = records[..records.partition_point(|(other, _)| *other <= hash)].last();
-        Ok(match last.filter(|(other, _)| *other == hash).map_or(0, |(_, purged_at_ms)| *purged_at_ms) {
+        let last_purge = |hash| {
+            records[..records.partition_point(|(other, _)| *other <= hash)].last().filter(|(other, _)| *other == hash)
+        };
+        Ok(match record.and_then(|it| last_purge(xxh3_64(it.as_bytes()))).map_or(0, |(_, time_ms)| *time_ms) {
             purged_at_ms if purged_at_ms > latest_ms => Verdict::Purged,
             purged_at_ms if purged_at_ms > earliest_ms => Verdict::InDoubt(Error::invalid(IN_DOUBT)),
             _ if gap.until_ms > earliest_ms => Verdict::Unchecked(gap.clone()),

@@ -271,7 +271,7 @@ impl<'a> Replay<'a> {
     async fn check_purges(&self, round: &Round<'_>) -> Vec<Decision> {
         let (source, mut decisions) = (self.session.current_source(), Vec::new());
         for (write, message) in round.pending() {
-            match self.session.encoder.purges.judge(&write.record, dating(message, &source)).await {
+            match self.session.encoder.purges.judge(Some(&write.record), dating(message, &source)).await {
                 Ok(Verdict::Purged) => decisions.push(Some(Ok(()))),
                 Ok(Verdict::InDoubt(reason)) if !self.result.overwrites => decisions.push(Some(Err(reason))),
                 Ok(Verdict::Unchecked(gap)) if !self.result.overwrites => decisions.push(Some(Err(gap.refusal()))),

@@ -203,9 +203,8 @@ impl<'a> Session<'a> {
         let (source, mut is_kept) = (self.current_source(), vec![true; piece.writes.len()]);
         for ((write, origin), is_kept) in piece.writes.iter_mut().zip(&piece.messages).zip(&mut is_kept) {
             let (record, timestamp_ms) = match origin {
-                Origin::Fitting(message) => (&write.write().record, message.timestamp_ms),
-                Origin::Rejected { record: Some(record), timestamp_ms } => (record, *timestamp_ms),
-                Origin::Rejected { record: None, .. } => continue,
+                Origin::Fitting(message) => (Some(&write.write().record), message.timestamp_ms),
+                Origin::Rejected { record, timestamp_ms } => (record.as_ref(), *timestamp_ms),
             };
             match self.encoder.purges.judge(record, Dating::of(timestamp_ms, now_ms, &source)).await? {
                 Verdict::Unchecked(gap) if gap.until_ms > source.unchecked_until_ms => {

@@ -503,7 +503,8 @@ def test_a_purged_record_does_not_come_back_under_another_identifier(granary, br
     granary.source("resume", "renamed")
     assert granary.numbers("renamed") == [1, 1, 2, 2]
     granary.source("delete", "renamed")
-    define("id + 20 AS id, at, n")
+    # The messages lack this field, and would be stored as rejected messages.
+    define("customer AS id, at, n")
     granary.wait_for("renamed", "stopped", "have got other record identifiers")
 
 
