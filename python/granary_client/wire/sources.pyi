@@ -48,7 +48,7 @@ class TimestampRange(_message.Message):
     def __init__(self, first_ms: _Optional[int] = ..., last_ms: _Optional[int] = ...) -> None: ...
 
 class SourceDefinition(_message.Message):
-    __slots__ = ("sql", "description", "feature_group", "feature_group_id", "connection", "topic", "format", "start", "time_zone", "max_rejected", "outputs", "has_wildcard", "rejects_unknown_fields", "filter")
+    __slots__ = ("sql", "description", "feature_group", "feature_group_id", "connection", "topic", "format", "start", "time_zone", "max_rejected", "outputs", "has_wildcard", "rejects_unknown_fields", "filter", "key_hash")
     SQL_FIELD_NUMBER: _ClassVar[int]
     DESCRIPTION_FIELD_NUMBER: _ClassVar[int]
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
@@ -63,6 +63,7 @@ class SourceDefinition(_message.Message):
     HAS_WILDCARD_FIELD_NUMBER: _ClassVar[int]
     REJECTS_UNKNOWN_FIELDS_FIELD_NUMBER: _ClassVar[int]
     FILTER_FIELD_NUMBER: _ClassVar[int]
+    KEY_HASH_FIELD_NUMBER: _ClassVar[int]
     sql: str
     description: str
     feature_group: str
@@ -77,7 +78,8 @@ class SourceDefinition(_message.Message):
     has_wildcard: bool
     rejects_unknown_fields: bool
     filter: _feature_store_pb2.Expression
-    def __init__(self, sql: _Optional[str] = ..., description: _Optional[str] = ..., feature_group: _Optional[str] = ..., feature_group_id: _Optional[int] = ..., connection: _Optional[str] = ..., topic: _Optional[str] = ..., format: _Optional[str] = ..., start: _Optional[str] = ..., time_zone: _Optional[str] = ..., max_rejected: _Optional[int] = ..., outputs: _Optional[_Iterable[_Union[SourceOutput, _Mapping]]] = ..., has_wildcard: bool = ..., rejects_unknown_fields: bool = ..., filter: _Optional[_Union[_feature_store_pb2.Expression, _Mapping]] = ...) -> None: ...
+    key_hash: int
+    def __init__(self, sql: _Optional[str] = ..., description: _Optional[str] = ..., feature_group: _Optional[str] = ..., feature_group_id: _Optional[int] = ..., connection: _Optional[str] = ..., topic: _Optional[str] = ..., format: _Optional[str] = ..., start: _Optional[str] = ..., time_zone: _Optional[str] = ..., max_rejected: _Optional[int] = ..., outputs: _Optional[_Iterable[_Union[SourceOutput, _Mapping]]] = ..., has_wildcard: bool = ..., rejects_unknown_fields: bool = ..., filter: _Optional[_Union[_feature_store_pb2.Expression, _Mapping]] = ..., key_hash: _Optional[int] = ...) -> None: ...
 
 class SourceOutput(_message.Message):
     __slots__ = ("feature", "field", "expression")

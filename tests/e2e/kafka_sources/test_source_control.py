@@ -485,12 +485,16 @@ def test_an_old_message_stops_the_source_if_the_list_of_a_later_purge_is_displac
     assert granary.numbers("listed") == [0, 3, 3, 4, 4, 5]
 
 
-def test_a_purged_record_does_not_come_back_under_another_identifier(granary, broker):
+def test_a_purged_record_does_not_come_back_under_another_identifier(granary, broker, cluster):
+    client = cluster.router.client(cluster.admin)
+    key_changed_at_ms = lambda: client.call("DescribeSource", name="renamed_in")["source"].get("key_changed_at_ms")
     define = lambda select: granary.define(source("renamed", topic, rest=f"AS SELECT {select}"))
     broker.send(topic := broker.create_topic(), [*events([0, 1]), *events([5], note="new")])
     granary.define(group("renamed"), source("renamed", topic))
     granary.wait("renamed")
     granary.run("purge", "renamed", "--record=0", "--yes")
+    define("id, at, n")
+    assert key_changed_at_ms() is None
     define("id + 10 AS id, at, n")
     broker.send(topic, events([2]))
     assert granary.source("replay", "renamed")["replayed"] == 0 and granary.numbers("renamed") == [1, 2]
@@ -502,6 +506,9 @@ def test_a_purged_record_does_not_come_back_under_another_identifier(granary, br
     granary.run("purge", "renamed", "--record=10", "--yes")
     granary.source("resume", "renamed")
     assert granary.numbers("renamed") == [1, 1, 2, 2]
+    before = key_changed_at_ms()
+    define("id+10 AS id, at, n + 0 AS n")
+    assert key_changed_at_ms() == before
     granary.source("delete", "renamed")
     # The messages lack this field, and would be stored as rejected messages.
     define("customer AS id, at, n")

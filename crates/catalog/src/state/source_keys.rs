@@ -6,8 +6,8 @@
 use std::sync::Arc;
 
 use granary_proto::internal::{KeyHistory, TopicKey};
-use granary_proto::v1::{ExpressionVariable, Source, SourceDefinition, SourceOutput};
-use granary_types::{Feature, FeatureGroup, FeatureGroupId};
+use granary_proto::v1::Source;
+use granary_types::FeatureGroup;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::CatalogState;
@@ -30,9 +30,8 @@ impl CatalogState {
     /// Takes a source before it is added or replaced, and returns its `key_changed_at_ms`.
     pub(super) fn note_key(&mut self, source: &Source, now_ms: u64) -> u64 {
         let definition = source.definition();
-        let group = &self.groups[&FeatureGroupId(definition.feature_group_id)];
-        let (key_hash, topic_hash) = (hash_key(definition, group), xxh3_64(definition.topic.as_bytes()));
-        let own_hash = self.sources.get(&source.name).map(|old| hash_key(old.definition(), group));
+        let (key_hash, topic_hash) = (definition.key_hash, xxh3_64(definition.topic.as_bytes()));
+        let own_hash = self.sources.get(&source.name).map(|old| old.definition().key_hash);
         if own_hash == Some(key_hash) {
             return source.key_changed_at_ms;
         }
@@ -56,21 +55,4 @@ impl CatalogState {
         let changed_at_ms = history.topics.iter().map(|it| it.changed_at_ms).fold(history.changed_at_ms, u64::max);
         (history, now_ms.max(purged_at_ms.max(changed_at_ms) + 1))
     }
-}
-
-/// A hash of the fields and the expressions from which a source makes its key. The catalog stores the hash.
-fn hash_key(definition: &SourceDefinition, group: &FeatureGroup) -> u64 {
-    let variable = |it: &ExpressionVariable| {
-        let zone = if it.type_name.contains("Timestamp") { definition.time_zone.as_str() } else { "" };
-        format!("\0{}.{} {} {zone}", it.table, it.name, it.type_name)
-    };
-    let origin = |feature: &Feature| match definition.outputs.iter().find(|it| it.feature == feature.name) {
-        Some(SourceOutput { expression: Some(it), .. }) => {
-            format!("{}{}\n", it.sql, String::from_iter(it.variables.iter().map(variable)))
-        }
-        Some(SourceOutput { field: Some(it), .. }) => format!("{}.{}\n", it.table, it.name),
-        _ => format!(".{}\n", feature.name),
-    };
-    let joined = (!group.key_parts.is_empty()).then(|| group.record_identifier_feature());
-    xxh3_64(String::from_iter(group.key_features().chain(joined).map(origin)).as_bytes())
 }

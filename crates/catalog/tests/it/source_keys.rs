@@ -3,7 +3,7 @@
 use granary_catalog::rejected_group;
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::{DefineSource, DeleteSource};
-use granary_proto::v1::{ExpressionVariable, FeatureType, SourceDefinition, SourceOutput};
+use granary_proto::v1::{FeatureType, SourceDefinition};
 
 use crate::commands::{Meta, NOW_MS, create_at, delete, feature, online};
 
@@ -14,21 +14,15 @@ fn with_users() -> Meta {
     meta
 }
 
-/// Defines a source that takes the key from a field, or else from `*`. Returns its `key_changed_at_ms`.
-fn define(meta: &mut Meta, (name, topic): (&str, &str), field: Option<&str>, now_ms: u64) -> u64 {
+/// Defines a source, and returns its `key_changed_at_ms`.
+fn define(meta: &mut Meta, (name, topic): (&str, &str), key_hash: u64, now_ms: u64) -> u64 {
     let view = meta.state.view();
     let group = view.group("users").expect("the group exists");
-    let field = field.map(|name| ExpressionVariable { name: name.to_owned(), ..Default::default() });
     let definition = SourceDefinition {
         feature_group: group.name.clone(),
         feature_group_id: group.id.0,
         topic: topic.to_owned(),
-        outputs: Vec::from_iter(field.map(|it| SourceOutput {
-            feature: "id".into(),
-            field: Some(it),
-            expression: None,
-        })),
-        has_wildcard: true,
+        key_hash,
         ..Default::default()
     };
     let (request, retention_seconds) = rejected_group(name, group, 0);
@@ -45,16 +39,16 @@ fn delete_source(meta: &mut Meta, name: &str) {
 #[test]
 fn only_another_key_for_the_same_topic_is_a_change() {
     let (mut meta, first) = (with_users(), ("first", "logins"));
-    assert_eq!(define(&mut meta, first, None, 10), 0);
-    assert_eq!(define(&mut meta, first, Some("id"), 20), 0);
-    assert_eq!(define(&mut meta, ("second", "orders"), Some("buyer"), 30), 0);
-    assert_eq!(define(&mut meta, first, Some("user"), 40), 40);
-    assert_eq!(define(&mut meta, first, None, 5), 41, "a return to the old key, by a clock that is behind");
+    assert_eq!(define(&mut meta, first, 1, 10), 0);
+    assert_eq!(define(&mut meta, first, 1, 20), 0);
+    assert_eq!(define(&mut meta, ("second", "orders"), 2, 30), 0);
+    assert_eq!(define(&mut meta, first, 3, 40), 40);
+    assert_eq!(define(&mut meta, first, 1, 5), 41, "a return to the old key, by a clock that is behind");
     delete_source(&mut meta, "first");
     meta.restart();
-    assert_eq!(define(&mut meta, first, None, 60), 41);
-    assert_eq!(define(&mut meta, ("third", "orders"), Some("seller"), 70), 70);
-    assert_eq!(define(&mut meta, ("second", "orders"), Some("buyer"), 80), 0);
+    assert_eq!(define(&mut meta, first, 1, 60), 41);
+    assert_eq!(define(&mut meta, ("third", "orders"), 4, 70), 70);
+    assert_eq!(define(&mut meta, ("second", "orders"), 2, 80), 0);
 }
 
 #[test]
@@ -65,7 +59,7 @@ fn a_group_with_other_types_of_key_is_a_change_for_all_topics() {
         request.features[0] = feature("id", kind);
         meta.apply(delete("users")).expect("no source writes to the group");
         meta.create(create_at(request, NOW_MS + 1)).expect("the name is free");
-        assert_eq!(define(&mut meta, ("source", &format!("{kind:?}")), None, NOW_MS + 2), changed_at_ms);
+        assert_eq!(define(&mut meta, ("source", &format!("{kind:?}")), 1, NOW_MS + 2), changed_at_ms);
         delete_source(&mut meta, "source");
     }
 }
@@ -74,7 +68,7 @@ fn a_group_with_other_types_of_key_is_a_change_for_all_topics() {
 fn a_forgotten_topic_is_a_change() {
     let mut meta = with_users();
     for number in 1..=201 {
-        let changed_at_ms = define(&mut meta, ("source", &number.to_string()), None, number);
+        let changed_at_ms = define(&mut meta, ("source", &number.to_string()), 1, number);
         assert_eq!(changed_at_ms, if number <= 200 { 0 } else { 201 });
         delete_source(&mut meta, "source");
     }

@@ -9,10 +9,11 @@ use granary_proto::v1::{ExpressionVariable, SourceDefinition, SourceOutput};
 use granary_types::computed::Variable;
 use granary_types::feature_group::check_name;
 use granary_types::{Error, Feature, FeatureGroup, FeatureOrdinal, FeatureType};
+use xxhash_rust::xxh3::xxh3_64;
 
 use super::scope::{self, FindGroup, find_feature};
 use super::statement::Statement;
-use super::text::Phrase;
+use super::text::{Phrase, canonical};
 use crate::expressions::Planner;
 
 const KAFKA_OPTIONS: [&str; 5] = ["connection", "topic", "format", "start", "time_zone"];
@@ -93,7 +94,10 @@ pub(super) fn parse(
         if !declared.is_empty() {
             return Err(statement.list.error("only the expressions after AS SELECT need the types of fields"));
         }
-        return Ok(SourceDefinition { has_wildcard: true, rejects_unknown_fields: true, ..definition });
+        return Ok(with_key_hash(
+            SourceDefinition { has_wildcard: true, rejects_unknown_fields: true, ..definition },
+            &group,
+        ));
     }
     let mut select = Select { planner, group: &group, declared, definition };
     let mut body = statement.body;
@@ -105,7 +109,25 @@ pub(super) fn parse(
     items.split(",").into_iter().try_for_each(|item| select.add_item(item))?;
     filter.map_or(Ok(()), |filter| select.set_filter(filter))?;
     select.check_complete().map_err(|error| items.locate(error))?;
-    Ok(select.definition)
+    Ok(with_key_hash(select.definition, &group))
+}
+
+/// The catalog stores the hash, and takes another hash for a change of the key. So the hashed text should stay as it is.
+fn with_key_hash(definition: SourceDefinition, group: &FeatureGroup) -> SourceDefinition {
+    let variable = |it: &ExpressionVariable| {
+        let zone = if it.type_name.contains("Timestamp") { definition.time_zone.as_str() } else { "" };
+        format!("\0{}.{} {} {zone}", it.table, it.name, it.type_name)
+    };
+    let origin = |feature: &Feature| match definition.outputs.iter().find(|it| it.feature == feature.name) {
+        Some(SourceOutput { expression: Some(it), .. }) => {
+            format!("{}{}\n", canonical(&it.sql), String::from_iter(it.variables.iter().map(variable)))
+        }
+        Some(SourceOutput { field: Some(it), .. }) => format!("{}.{}\n", it.table, it.name),
+        _ => format!(".{}\n", feature.name),
+    };
+    let joined = (!group.key_parts.is_empty()).then(|| group.record_identifier_feature());
+    let key_hash = xxh3_64(String::from_iter(group.key_features().chain(joined).map(origin)).as_bytes());
+    SourceDefinition { key_hash, ..definition }
 }
 
 /// A definition while its `SELECT` is read.
