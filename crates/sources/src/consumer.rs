@@ -19,6 +19,9 @@ use crate::runner::Runner;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
+/// A consumer that has not reached the meta group for so long gives up its partitions. An election takes much less time.
+const CUT_OFF_AFTER: Duration = Duration::from_secs(20);
+const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Reads its share of the partitions of all sources.
 #[derive(Debug)]
@@ -59,6 +62,16 @@ impl Consumer {
 
     /// Runs until the runtime shuts down, and then leaves the consumer groups.
     pub async fn run(mut self) {
+        let (context, runners) = (self.context.clone(), Arc::clone(&self.runners));
+        tokio::select! {
+            () = self.follow_catalog() => {}
+            () = watch_cluster(&context, &runners) => {}
+        }
+        let runners = std::mem::take(&mut *self.runners.lock());
+        futures::future::join_all(runners.into_values().flatten().map(Running::stop).collect::<Vec<_>>()).await;
+    }
+
+    async fn follow_catalog(&mut self) {
         let (runtime, mut catalog) = (self.context.runtime.clone(), self.context.catalog.clone());
         let mut next_reload = runtime.instant() + RELOAD_INTERVAL;
         while !runtime.is_shutting_down() {
@@ -73,8 +86,6 @@ impl Consumer {
                 _ = runtime.sleep_or_shutdown(INTERVAL) => {}
             }
         }
-        let runners = std::mem::take(&mut *self.runners.lock());
-        futures::future::join_all(runners.into_values().flatten().map(Running::stop).collect::<Vec<_>>()).await;
     }
 
     fn reload_connections(&mut self) {
@@ -122,6 +133,27 @@ impl Consumer {
             runner,
             task: self.context.runtime.spawn(TaskKind::Request, "source", async move { of_task.run().await }),
         })
+    }
+}
+
+/// Keeps the consumer out of its consumer groups while it is cut off from the cluster. Kafka would leave the partitions with a
+/// consumer that only reaches the brokers. Never returns.
+async fn watch_cluster(context: &Context, runners: &Mutex<Runners>) {
+    let (mut reached_at, mut was_cut_off) = (context.runtime.instant(), false);
+    loop {
+        let is_idle = runners.lock().is_empty();
+        if is_idle || context.router.current_catalog().await.is_ok() {
+            reached_at = context.runtime.instant();
+        }
+        let is_cut_off = reached_at.elapsed() > CUT_OFF_AFTER;
+        if is_cut_off && !was_cut_off {
+            tracing::warn!(
+                "the meta group does not respond, so this consumer leaves its partitions to other consumers"
+            );
+        }
+        runners.lock().values().flatten().for_each(|it| it.runner.member.stay_out(is_cut_off));
+        was_cut_off = is_cut_off;
+        context.runtime.sleep(PROBE_INTERVAL).await;
     }
 }
 

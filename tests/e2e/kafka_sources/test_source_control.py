@@ -543,6 +543,25 @@ def test_a_message_has_the_feature_that_was_added_before_it(broker, tmp_path):
         assert [row.get(f"f{row['n']}") for row in granary.sql("SELECT * FROM added")] == [1] * 8
 
 
+def test_a_consumer_leaves_its_consumer_group_while_it_reaches_no_node(broker, tmp_path):
+    settings = {"cluster.shards": 1, "kafka.connections": write_connections(tmp_path / "connections.toml", prod={"brokers": [broker.address]})}
+    with Cluster(tmp_path, [*Cluster.ROLES, "consumer"]) as cluster:
+        granary, topic = Commands(cluster.start(cluster.authentication | settings)), broker.create_topic()
+        granary.define(group("cut"), source("cut", topic))
+        broker.send(topic, events([0]))
+        granary.wait("cut")
+        name = max((it.group_id for it in broker.admin.list_consumer_groups().result().valid), key=lambda it: "-cut_in-" in it)
+        members = lambda: broker.admin.describe_consumer_groups([name])[name].result().members
+        assert len(members()) == 1
+        with contextlib.ExitStack() as stack:
+            for node in cluster.of("node"):
+                stack.enter_context(paused(node))
+            broker.send(topic, events([1]))
+            wait_until(lambda: not members(), PATIENCE, "the consumer has left", pause=0.5)
+        broker.send(topic, events([2]))
+        assert granary.numbers("cut") == [0, 1, 2]
+
+
 def test_files_describe_a_source(granary, tmp_path):
     granary.define(group("filed"), source("filed", "absent", fields="(m Integral)", rest="AS SELECT *, m + 1 AS n WHERE m > 0"))
     granary.wait_for("filed", "waiting", "the topic absent does not exist")

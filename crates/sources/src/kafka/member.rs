@@ -3,6 +3,7 @@
 //! The member fetches no messages. So it stays in its group however long the shards hold the messages back.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use granary_runtime::Runtime;
@@ -60,6 +61,7 @@ struct Shared {
     problem: Mutex<Option<Error>>,
     wanted_time_ms: Mutex<Option<i64>>,
     uncommitted: Mutex<Vec<(u32, u64)>>,
+    stays_out: AtomicBool,
     last_error: LastError,
     has_left: CancellationToken,
 }
@@ -112,6 +114,11 @@ impl Member {
         *self.shared.uncommitted.lock() = offsets;
     }
 
+    /// While a member stays out of its group, the other members have its partitions. It goes on sampling.
+    pub(crate) fn stay_out(&self, stays_out: bool) {
+        self.shared.stays_out.store(stays_out, Relaxed);
+    }
+
     /// Leaves the group, so that the other members get the partitions at once.
     pub(crate) async fn leave(&self) {
         self.leave.cancel();
@@ -135,7 +142,9 @@ struct MemberThread {
 impl MemberThread {
     fn run(self, leave: &CancellationToken) {
         let (mut next_sample, mut refusal) = (self.runtime.instant(), None);
+        let mut is_out = false;
         while !leave.is_cancelled() {
+            is_out = self.update_subscription(is_out);
             while let Some(Err(error)) = self.client.poll(POLL_TIMEOUT) {
                 refusal = is_refusal_of_group(&error).then_some(error).or(refusal);
             }
@@ -155,6 +164,18 @@ impl MemberThread {
         }
         drop(self.client);
         self.shared.has_left.cancel();
+    }
+
+    /// Leaves or joins the group as [`Member::stay_out`] has asked. Returns whether the member is outside now.
+    fn update_subscription(&self, is_out: bool) -> bool {
+        match (is_out, self.shared.stays_out.load(Relaxed)) {
+            (false, true) => {
+                self.client.unsubscribe();
+                true
+            }
+            (true, false) => self.client.subscribe(&[&self.topic]).is_err(),
+            _ => is_out,
+        }
     }
 
     fn sample(&self) -> Result<Sample, Error> {
