@@ -229,7 +229,7 @@ fn description(status: &SourceStatus) -> String {
             it.next_offset.to_string(),
             end,
             lag,
-            seconds_text(it.lag_ms),
+            it.end_offset.map(|_| seconds_text(it.lag_ms)).unwrap_or_default(),
         ]
     });
     let header = ["partition", "consumer", "next offset", "end offset", "lag messages", "lag seconds"];
