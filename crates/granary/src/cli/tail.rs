@@ -115,7 +115,9 @@ impl Tail<'_> {
             .replace(changes.table_changed_at_us)
             .is_some_and(|it| it != changes.table_changed_at_us)
         {
-            tracing::warn!("a load, an import, a purge or a new retention has changed the group without events");
+            tracing::warn!(
+                "a load, an import, a purge, a restore or a new retention may have changed the group without events"
+            );
         }
         if let Some(file) = self.args.position_file.clone() {
             let position = changes.position.clone();
