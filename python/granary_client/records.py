@@ -176,6 +176,8 @@ def _to_value(name: str, value: Any, type_name: str, time_zone: str | None) -> w
     if isinstance(value, int):
         if type_name == "Fractional" and abs(value) > MAX_EXACT:
             raise errors.InvalidRequest(f"feature {name!r}: a Fractional feature cannot hold {value} exactly")
+        if type_name == "Float32" and abs(value) > MAX_EXACT and value % 2 ** (value.bit_length() - 24):
+            raise errors.InvalidRequest(f"feature {name!r}: a Float32 feature cannot hold {value} exactly")
         return wire.Value(integral=value) if value in _INT64 else wire.Value(text=str(value))
     if isinstance(value, float):
         return None if is_missing(value) else wire.Value(fractional=value)

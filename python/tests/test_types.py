@@ -159,6 +159,7 @@ def test_a_matrix_has_booleans_floats_and_vectors(store: granary.DevStore, group
         ("embedding", [0.5, 1.0, 2.0], [0.5, 1.0, float("inf")], "finite"),
         ("embedding", [0.5, 1.0, 2.0], [0.5, 1.0], "dimension 3"),
         ("fractionals", [1], [2**53 + 1], "exactly"),
+        ("embedding", [1, 2, 2**60], [1, 2, 2**60 + 1], "exactly"),
         ("boolean", 1, 2, "true or false"),
         ("timestamp", pd.Timestamp(DAY), pd.Timestamp(DAY) + pd.Timedelta(1, "ns"), "microseconds"),
         ("details", "{}", "{'a': 1}", "JSON"),
