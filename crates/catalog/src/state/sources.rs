@@ -186,6 +186,7 @@ impl CatalogState {
             Arc::make_mut(&mut changed.sources).remove(&command.name).ok_or_else(|| unknown_source(&command.name))?;
         changed.delete_group(&DeleteGroup { name: source.rejected_group.clone(), now_ms: command.now_ms })?;
         changed.remember_topic(&source);
+        changed.note_end_of_key(source.definition(), command.now_ms);
         *self = changed;
         Ok(())
     }

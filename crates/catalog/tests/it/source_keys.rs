@@ -2,7 +2,7 @@
 
 use granary_catalog::rejected_group;
 use granary_proto::internal::meta_command::Command;
-use granary_proto::internal::{DefineSource, DeleteSource};
+use granary_proto::internal::{DefineSource, DeleteSource, DropGroup};
 use granary_proto::v1::{FeatureType, SourceDefinition};
 
 use crate::commands::{Meta, NOW_MS, create_at, delete, feature, online};
@@ -49,6 +49,30 @@ fn only_another_key_for_the_same_topic_is_a_change() {
     assert_eq!(define(&mut meta, first, 1, 60), 41);
     assert_eq!(define(&mut meta, ("third", "orders"), 4, 70), 70);
     assert_eq!(define(&mut meta, ("second", "orders"), 2, 80), 0);
+}
+
+#[test]
+fn a_key_counts_until_its_last_source_is_deleted() {
+    let (mut meta, trial) = (with_users(), ("trial", "logins"));
+    define(&mut meta, ("first", "logins"), 1, 10);
+    assert_eq!(define(&mut meta, trial, 2, 20), 20);
+    delete_source(&mut meta, "trial");
+    assert_eq!(define(&mut meta, trial, 2, 30), 30);
+    delete_source(&mut meta, "trial");
+    delete_source(&mut meta, "first");
+    assert_eq!(define(&mut meta, trial, 2, NOW_MS + 1), NOW_MS);
+}
+
+#[test]
+fn the_types_of_a_dropped_group_still_count() {
+    let (mut meta, mut request) = (with_users(), online("users"));
+    request.features[0] = feature("id", FeatureType::Integral);
+    meta.apply(delete("users")).expect("the group exists");
+    let feature_group = meta.create(create_at(request, NOW_MS + 1)).expect("the name is free").id;
+    meta.apply(delete("users")).expect("the group exists");
+    meta.apply(Command::DropFeatureGroup(DropGroup { feature_group, is_complete: false })).expect("it is deleted");
+    meta.create(create_at(online("users"), NOW_MS + 5)).expect("the name is free");
+    assert_eq!(define(&mut meta, ("source", "logins"), 1, NOW_MS + 6), NOW_MS + 5);
 }
 
 #[test]
