@@ -165,8 +165,10 @@ impl CatalogState {
                 source.run = Some(start.clone())
             }
             Change::Stop(stop) if stop.revision == source.revision => {
+                // A resume accepts only the reason that it ends.
+                let accepted_ms = if source.stop_reason.is_empty() { source.unchecked_until_ms } else { 0 };
+                source.unchecked_until_ms = accepted_ms.max(stop.unchecked_until_ms);
                 source.stop_reason.clone_from(&stop.reason);
-                source.unchecked_until_ms = source.unchecked_until_ms.max(stop.unchecked_until_ms);
             }
             Change::DistrustTimestamps(change) => {
                 self.distrust_timestamps(source.definition(), &change.ranges);

@@ -1,9 +1,10 @@
 //! Tests of the time at which the messages of a source have got other record identifiers.
 
 use granary_catalog::rejected_group;
+use granary_proto::internal::change_source::Change;
 use granary_proto::internal::meta_command::Command;
-use granary_proto::internal::{DefineSource, DeleteSource, DropGroup};
-use granary_proto::v1::{FeatureType, SourceDefinition};
+use granary_proto::internal::{ChangeSource, DefineSource, DeleteSource, DropGroup, StopSource};
+use granary_proto::v1::{FeatureType, Source, SourceDefinition};
 
 use crate::commands::{Meta, NOW_MS, create_at, delete, feature, online};
 
@@ -86,6 +87,24 @@ fn a_group_with_other_types_of_key_is_a_change_for_all_topics() {
         assert_eq!(define(&mut meta, ("source", &format!("{kind:?}")), 1, NOW_MS + 2), changed_at_ms);
         delete_source(&mut meta, "source");
     }
+}
+
+#[test]
+fn a_resume_accepts_unchecked_messages_only_if_they_were_the_reason() {
+    let mut meta = with_users();
+    define(&mut meta, ("source", "logins"), 1, 10);
+    // A time stops the source, and `None` resumes it.
+    let mut change = |stop: Option<u64>| {
+        let present = |meta: &Meta| Source::clone(meta.state.view().source("source").expect("the source exists"));
+        let Source { id, revision, .. } = present(&meta);
+        let change = stop.map_or(Change::SetPaused(false), |unchecked_until_ms| {
+            Change::Stop(StopSource { revision, reason: "a reason".to_owned(), unchecked_until_ms })
+        });
+        meta.apply(Command::ChangeSource(ChangeSource { source: id, change: Some(change) })).expect("it is current");
+        present(&meta).unchecked_until_ms
+    };
+    assert_eq!([Some(7), Some(0), None].map(&mut change), [7, 0, 0]);
+    assert_eq!([Some(7), None, Some(0), None].map(&mut change), [7; 4]);
 }
 
 #[test]
