@@ -35,6 +35,8 @@ pub(crate) struct Gap {
     pub(crate) until_ms: u64,
     /// Names each cause, because a `resume` accepts all causes at once.
     pub(crate) reason: String,
+    /// What a person should do who needs the messages.
+    advice: &'static str,
 }
 
 /// The purges of a group, as far as one version of the catalog has them. All times are milliseconds since the Unix epoch.
@@ -105,7 +107,16 @@ impl Gap {
     fn find(lists: &[PurgedRecords], source: &Source) -> Self {
         let follow = |next_ms, it: &PurgedRecords| if it.purged_at_ms == next_ms { it.previous_ms } else { next_ms };
         let missing_ms = lists.iter().rev().fold(source.purged_at_ms, follow);
-        let missing = match lists.iter().any(|it| it.dropped_until_ms >= missing_ms) {
+        let is_displaced = missing_ms > 0 && lists.iter().any(|it| it.dropped_until_ms >= missing_ms);
+        let advice = match (is_displaced, missing_ms) {
+            // To repeat these purges now would displace further lists.
+            (true, _) => "resume the source, and repeat the purges once it has caught up",
+            (false, 0) => "repeat the purges with the present identifiers, and then resume the source",
+            (false, _) => {
+                "restore the lists or repeat the purges with the present identifiers, and then resume the source"
+            }
+        };
+        let missing = match is_displaced {
             true => "later purges have displaced the lists of the records that were purged until",
             false => "the warehouse has lost the list of the records that were purged at",
         };
@@ -114,7 +125,11 @@ impl Gap {
         let causes = causes.iter().filter(|(_, time_ms)| *time_ms > 0).map(|(cause, time_ms)| {
             format!("{cause} {}", EventTime::from_nanos(i128::from(*time_ms) * 1_000_000).unwrap_or(EventTime::MAX))
         });
-        Self { until_ms: missing_ms.max(source.key_changed_at_ms), reason: Vec::from_iter(causes).join(", and ") }
+        Self {
+            until_ms: missing_ms.max(source.key_changed_at_ms),
+            reason: Vec::from_iter(causes).join(", and "),
+            advice,
+        }
     }
 
     /// Why a message stays rejected in a replay.
@@ -129,8 +144,8 @@ impl Gap {
     pub(crate) fn stop_reason(&self) -> String {
         format!(
             "{}, so a message that is older, or whose timestamp is not trusted, may bring a purged record back: reset the source \
-             to a later start, or resume the source and repeat the purges once it has caught up",
-            self.reason
+             to a later start, or {}",
+            self.reason, self.advice
         )
     }
 }
@@ -154,7 +169,7 @@ mod tests {
                 hashes: Vec::new(),
             };
             let source = Source { purged_at_ms: 30, key_changed_at_ms, ..Source::default() };
-            let Gap { until_ms, reason } = Gap::find(&Vec::from_iter(links.iter().map(list)), &source);
+            let Gap { until_ms, reason, .. } = Gap::find(&Vec::from_iter(links.iter().map(list)), &source);
             let causes = ["lost", "displaced", "identifiers"].into_iter().filter(|it| reason.contains(it));
             format!("{until_ms} {}", Vec::from_iter(causes).join(" "))
         };
