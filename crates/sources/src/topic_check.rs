@@ -4,11 +4,12 @@
 //! before they are written, a second client asks whether the old topic still exists.
 
 use std::collections::BTreeSet;
+use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::Duration;
 
 use granary_proto::internal::MessageFingerprint;
 use granary_types::{Error, ErrorKind};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::oneshot;
 
 use crate::halt::Halt;
 use crate::kafka::partitions::Partitions;
@@ -16,12 +17,14 @@ use crate::kafka::{Message, spawn_thread};
 use crate::reader::Piece;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
+const IDLE_INTERVAL: Duration = Duration::from_secs(1);
+const IDLE_POLL: Duration = Duration::from_millis(1);
 
 /// A message with its partition.
 pub(crate) type Landmark = (u32, MessageFingerprint);
 
 /// The handle of a thread, which ends when the handle is dropped.
-pub(crate) struct TopicCheck(mpsc::Sender<Request>);
+pub(crate) struct TopicCheck(mpsc::SyncSender<Request>);
 
 struct Request {
     /// The brokers that have served the messages.
@@ -40,27 +43,23 @@ pub(crate) struct KnownTopic {
 }
 
 impl TopicCheck {
-    /// `client` is called on the thread.
+    /// `connect` is called on the thread, for the first check.
     pub(crate) fn start(
-        mut topic: KnownTopic,
-        client: impl FnOnce() -> Result<Partitions, Error> + Send + 'static,
+        topic: KnownTopic,
+        connect: impl FnOnce() -> Result<Partitions, Error> + Send + 'static,
     ) -> Result<Self, Error> {
-        let (sender, mut requests) = mpsc::channel::<Request>(1);
+        let (sender, requests) = mpsc::sync_channel::<Request>(1);
         spawn_thread("kafka-check", move || {
-            let client = client();
-            while let Some(request) = requests.blocking_recv() {
-                let checked = match &client {
-                    Ok(client) if topic.id.is_empty() => topic.check_landmark(client, &request.last_messages),
-                    Ok(client) => topic.check_ids(client, &request.brokers),
-                    Err(error) => Err(error.clone().into()),
-                };
-                request.reply.send(checked).ok();
+            let Ok(first) = requests.recv() else { return };
+            match connect() {
+                Ok(client) => topic.serve(&client, first, &requests),
+                Err(error) => drop(first.reply.send(Err(error.into()))),
             }
         })?;
         Ok(Self(sender))
     }
 
-    /// Checks pieces that were read before this call.
+    /// Checks pieces that were read before this call. Only one call may be under way.
     ///
     /// # Errors
     /// `Stop` if the topic was created again; `Failed` if the brokers do not tell.
@@ -68,7 +67,7 @@ impl TopicCheck {
         let (reply, checked) = oneshot::channel();
         let brokers = pieces.iter().flatten().flat_map(|it| &it.brokers).copied().collect();
         let last_messages = pieces.iter().flatten().filter_map(|it| it.last_message).collect();
-        self.0.send(Request { brokers, last_messages, reply }).await.ok();
+        self.0.try_send(Request { brokers, last_messages, reply }).ok();
         checked
             .await
             .map_err(|_| Error::new(ErrorKind::Internal, "the check of the topic has ended, which is a bug"))?
@@ -76,6 +75,26 @@ impl TopicCheck {
 }
 
 impl KnownTopic {
+    /// Polls the client also while no request comes, because its errors and logs would pile up.
+    fn serve(mut self, client: &Partitions, first: Request, requests: &mpsc::Receiver<Request>) {
+        let mut next = Ok(first);
+        loop {
+            match next {
+                Ok(Request { brokers, last_messages, reply }) => {
+                    let checked = match self.id.is_empty() {
+                        true => self.check_landmark(client, &last_messages),
+                        false => self.check_ids(client, &brokers),
+                    };
+                    reply.send(checked).ok();
+                    client.next(Duration::ZERO).ok();
+                }
+                Err(RecvTimeoutError::Timeout) => drop(client.next(IDLE_POLL)),
+                Err(RecvTimeoutError::Disconnected) => return,
+            }
+            next = requests.recv_timeout(IDLE_INTERVAL);
+        }
+    }
+
     /// Asks the brokers that have served the messages, because another broker may not know of the new topic yet.
     fn check_ids(&self, client: &Partitions, brokers: &BTreeSet<i32>) -> Result<(), Halt> {
         brokers.iter().try_for_each(|broker| check_topic_id(&self.id, &client.topic_id(&self.name, *broker, TIMEOUT)?))

@@ -65,8 +65,6 @@ impl Partitions {
 
     /// The id that a broker has for a topic; empty if the broker has no ids.
     pub(crate) fn topic_id(&self, topic: &str, broker: i32, timeout: Duration) -> Result<String, Error> {
-        // Errors and logs would pile up in the client's queue.
-        while self.0.poll(Duration::ZERO).is_some() {}
         topic_id::fetch(self.0.client(), broker, topic, timeout).map_err(|error| self.failure(error))
     }
 
