@@ -1,6 +1,6 @@
 //! The reader: a thread that reads the claimed partitions, and encodes their messages while the session writes earlier ones.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use crate::halt::Halt;
 use crate::kafka::partitions::Partitions;
 use crate::kafka::{Message, spawn_thread};
 use crate::rejected::{MessageId, Rejected};
-use crate::topic_check::{Landmark, check_fingerprint};
+use crate::topic_check::{Provenance, check_fingerprint};
 
 /// The messages that are read and not yet written take about twice as much memory: as they came, and as writes.
 pub(crate) const BUFFER_BYTES: usize = 8 << 20;
@@ -43,9 +43,8 @@ pub(crate) struct Piece {
     pub(crate) first_messages: BTreeMap<u32, MessageFingerprint>,
     /// Also those of skipped messages, in milliseconds since the Unix epoch.
     pub(crate) future_timestamps: Vec<i64>,
-    /// For the check of the topic, which comes before pieces are appended: the brokers of all messages, and the last message.
-    pub(crate) brokers: BTreeSet<i32>,
-    pub(crate) last_message: Option<Landmark>,
+    /// For the check of the topic, which comes before pieces are appended.
+    pub(crate) provenance: Provenance,
     permits: Vec<OwnedSemaphorePermit>,
 }
 
@@ -136,8 +135,8 @@ impl Reader {
         for message in messages.iter().filter(|it| self.progress[&it.partition].last.is_none()) {
             piece.first_messages.entry(message.partition).or_insert_with(|| fingerprint(message));
         }
-        piece.brokers = messages.iter().filter_map(|it| it.broker).collect();
-        piece.last_message = messages.last().map(|it| (it.partition, fingerprint(it)));
+        piece.provenance.brokers = messages.iter().filter_map(|it| it.broker).collect();
+        piece.provenance.last_message = messages.last().map(|it| (it.partition, fingerprint(it)));
         piece.progress = self.progress_after(&messages, partitions.positions());
         messages.retain(|it| {
             it.offset >= self.progress[&it.partition].next_offset

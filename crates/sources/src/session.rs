@@ -126,8 +126,9 @@ impl<'a> Session<'a> {
     ) -> Result<(), Halt> {
         let mut pieces = Vec::new();
         while read.recv_many(&mut pieces, usize::MAX).await > 0 {
+            let provenances = Vec::from_iter(pieces.iter().flatten().map(|it| &it.provenance));
             let (catalog, topic) =
-                tokio::join!(self.runner.context.router.current_catalog(), topic_check.confirm(&pieces));
+                tokio::join!(self.runner.context.router.current_catalog(), topic_check.confirm(&provenances));
             if !self.runner.has_definitions(&*catalog?, &self.encoder.definitions) {
                 return Err(Halt::Changed);
             }

@@ -14,7 +14,6 @@ use tokio::sync::oneshot;
 use crate::halt::Halt;
 use crate::kafka::partitions::Partitions;
 use crate::kafka::{Message, spawn_thread};
-use crate::reader::Piece;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const IDLE_INTERVAL: Duration = Duration::from_secs(1);
@@ -22,6 +21,13 @@ const IDLE_POLL: Duration = Duration::from_millis(1);
 
 /// A message with its partition.
 pub(crate) type Landmark = (u32, MessageFingerprint);
+
+/// Where some messages that were read together came from.
+#[derive(Debug, Default)]
+pub(crate) struct Provenance {
+    pub(crate) brokers: BTreeSet<i32>,
+    pub(crate) last_message: Option<Landmark>,
+}
 
 /// The handle of a thread, which ends when the handle is dropped.
 pub(crate) struct TopicCheck(mpsc::SyncSender<Request>);
@@ -59,14 +65,14 @@ impl TopicCheck {
         Ok(Self(sender))
     }
 
-    /// Checks pieces that were read before this call. Only one call may be under way.
+    /// Checks messages that were read before this call. Only one call may be under way.
     ///
     /// # Errors
     /// `Stop` if the topic was created again; `Failed` if the brokers do not tell.
-    pub(crate) async fn confirm(&self, pieces: &[Result<Piece, Halt>]) -> Result<(), Halt> {
+    pub(crate) async fn confirm(&self, read: &[&Provenance]) -> Result<(), Halt> {
         let (reply, checked) = oneshot::channel();
-        let brokers = pieces.iter().flatten().flat_map(|it| &it.brokers).copied().collect();
-        let last_messages = pieces.iter().flatten().filter_map(|it| it.last_message).collect();
+        let brokers = read.iter().flat_map(|it| &it.brokers).copied().collect();
+        let last_messages = read.iter().filter_map(|it| it.last_message).collect();
         self.0.try_send(Request { brokers, last_messages, reply }).ok();
         checked
             .await
