@@ -27,6 +27,9 @@ def cluster(tmp_path_factory, broker):
         yield cluster.start(cluster.authentication | {"kafka.connections": cluster.connect()})
 
 
-@pytest.fixture(scope="module")
+@pytest.fixture
 def granary(cluster):
-    return Commands(cluster)
+    """Deletes the sources of the test afterwards. noida-db answers an empty fetch at once, so idle sources would keep a processor busy."""
+    yield (granary := Commands(cluster))
+    for source in granary.run("source", "list")[0]["sources"]:
+        granary.run("source", "delete", source["name"])
