@@ -480,6 +480,8 @@ def test_an_old_message_stops_the_source_if_the_list_of_a_later_purge_is_displac
     check_stop("later purges have displaced", [3, 4])
     second.write_bytes(second.read_bytes()[:-1])
     check_stop("has lost the list of the records that were purged", [3, 4])
+    second.unlink()
+    check_stop("has lost the list of the records that were purged", [3, 4])
     purge(1)
     granary.source("resume", "listed")
     assert granary.numbers("listed") == [0, 3, 3, 4, 4, 5]
