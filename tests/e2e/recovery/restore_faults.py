@@ -16,6 +16,7 @@ import time
 
 import pytest
 
+from brokers import MockCluster, write_connections
 from file_search import files_with
 from kms_faults import new_site, proxy, store, with_groups  # noqa: F401 (fixtures)
 from object_stores import BUCKET
@@ -23,6 +24,8 @@ from restores import (CACHE, CONFLICT, CORRUPT, IN_USE, INVALID, NOT_FOUND, PATI
                       seconds_of, start, time_text, trips_of)
 from secured import definition, person
 from servers import paused, wait_until
+from source_commands import Commands, source
+from source_producer import DEFINITIONS, Producer
 
 LOST_SECONDS_MAX = 10
 TRUST = "granary_trust_online_as_of"
@@ -224,6 +227,36 @@ def test_lost_shards_are_restored_while_the_others_serve(sites, ledger):
     new = sites("new").await_restore()
     new.restore("--yes")
     ledger.check(new.serve())
+
+
+def test_a_source_fills_lost_shards_again_and_repeats_nothing_in_the_others(sites, tmp_path):
+    """The lost shards miss more offsets of each partition than the other shards remember one by one."""
+    brokers = sites.enter_context(MockCluster())
+    connections = write_connections(tmp_path / "connections.toml", prod={"brokers": [brokers.address]})
+    site, producer = sites("site", nodes=5, shards=12, settings={"kafka.connections": connections}).start().connect(), Producer(brokers)
+    granary = Commands(site)
+    granary.define(DEFINITIONS, source("payments", producer.topic))
+    start(consumer := site.add("consumer"))
+    producer.send()
+    granary.wait("payments")
+    site.wait_for_backup()
+    lost_nodes, shards = two_nodes_to_lose(site)
+    status = site.status()
+    replicas = next(shard["nodes"] for shard in status["shards"] if shard["shard"] in shards)
+    addresses = {node["address"] for node in status["nodes"] if node["node"] in replicas}
+    (survivor,) = (node for node in site.nodes if node.address in addresses and node not in lost_nodes)
+    kill(survivor, site.compactor)
+    producer.send(rounds=40, size=1_000)
+    granary.wait("payments")
+    kill(*lost_nodes)
+    survivor.spawn()  # A node is not ready while one of its shards has no majority.
+    start(site.compactor)
+    site.wait_for_advice("has no majority", "granary restore --lost-shards")
+    with producer.sending():
+        assert site.restore("--lost-shards", "--yes")["plan"]["source_shards"] == len(shards)
+    producer.check(site)
+    written = sum(consumer.samples('granary_source_messages_total{outcome="written"'))
+    assert written > len(producer.good), "the restore has lost no write"
 
 
 @pytest.mark.parametrize("step", ["Cluster ", "fencing", "replayed 1 of", "replayed 3 of", "serve reads", "first backup"])
