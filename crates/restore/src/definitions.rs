@@ -67,7 +67,7 @@ pub(crate) fn stop_later_sources(catalog: &mut Catalog, complete_at_ms: u64) -> 
         if source.run().requested_at_ms >= complete_at_ms {
             let moment = EventTime::from_micros(complete_at_ms.cast_signed() * 1_000).unwrap_or(EventTime::MIN);
             // The new reason may replace a reason about purges, which a resume must not accept unseen.
-            source.unchecked_until_ms = 0;
+            (source.unchecked_until_ms, source.missing_list_ms) = (0, 0);
             source.stop_reason = format!(
                 "the source was created or reset after the restored moment {moment}, so messages from before its start may be missing: \
                  reset the source to an earlier start, or resume the source at its start"

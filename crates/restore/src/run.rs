@@ -134,7 +134,7 @@ impl Restore {
                 let stop = Change::Stop(StopSource {
                     revision: source.revision,
                     reason: source.stop_reason.clone(),
-                    unchecked_until_ms: 0,
+                    ..StopSource::default()
                 });
                 self.client
                     .propose(Command::ChangeSource(ChangeSource { source: source.id, change: Some(stop) }))

@@ -26,6 +26,8 @@ pub(crate) enum Verdict {
     InDoubt(Error),
     /// No list has the record, but the lists do not tell for a message of this age.
     Unchecked(Gap),
+    /// As `Unchecked`, but a `resume` has accepted each cause that concerns the message.
+    Accepted(Gap),
 }
 
 /// The old messages in which a source cannot recognise all purged records.
@@ -33,6 +35,8 @@ pub(crate) enum Verdict {
 pub(crate) struct Gap {
     /// In milliseconds since the Unix epoch; 0 if there are no such messages.
     pub(crate) until_ms: u64,
+    /// The time of the last purge whose list is missing; 0 if no list is missing.
+    pub(crate) missing_list_ms: u64,
     /// Names each cause, because a `resume` accepts all causes at once.
     pub(crate) reason: String,
     /// What a person should do who needs the messages.
@@ -44,6 +48,7 @@ pub(crate) struct Gap {
 pub(crate) struct Purges {
     query_service: Channel,
     group: String,
+    /// Not the current source, in which another consumer's stop may have named a gap that nobody has accepted yet.
     source: Arc<Source>,
     lists: OnceCell<Lists>,
 }
@@ -77,8 +82,9 @@ impl Purges {
         Ok(match record.and_then(|it| last_purge(xxh3_64(it.as_bytes()))).map_or(0, |(_, time_ms)| *time_ms) {
             purged_at_ms if purged_at_ms > latest_ms => Verdict::Purged,
             purged_at_ms if purged_at_ms > earliest_ms => Verdict::InDoubt(Error::invalid(IN_DOUBT)),
-            _ if gap.until_ms > earliest_ms => Verdict::Unchecked(gap.clone()),
-            _ => Verdict::New,
+            _ if gap.until_ms <= earliest_ms => Verdict::New,
+            _ if gap.is_accepted(&self.source, earliest_ms) => Verdict::Accepted(gap.clone()),
+            _ => Verdict::Unchecked(gap.clone()),
         })
     }
 
@@ -127,9 +133,17 @@ impl Gap {
         });
         Self {
             until_ms: missing_ms.max(source.key_changed_at_ms),
+            missing_list_ms: missing_ms,
             reason: Vec::from_iter(causes).join(", and "),
             advice,
         }
+    }
+
+    /// Whether the last stop of the source has named all causes that concern a message. A list can be lost at any time, so a stop
+    /// for a later change of the key says nothing about the list.
+    fn is_accepted(&self, source: &Source, message_ms: u64) -> bool {
+        (self.missing_list_ms <= message_ms || self.missing_list_ms == source.missing_list_ms)
+            && source.key_changed_at_ms <= message_ms.max(source.unchecked_until_ms)
     }
 
     /// Why a message stays rejected in a replay.
@@ -181,5 +195,23 @@ mod tests {
         assert_eq!(gap(&[(30, 20, 10)], 0), "20 lost");
         assert_eq!(gap(&[(30, 0, 0)], 40), "40 identifiers");
         assert_eq!(gap(&[(30, 20, 20)], 15), "20 displaced identifiers");
+    }
+
+    #[test]
+    fn a_resume_accepts_only_the_causes_that_its_stop_has_named() {
+        // The list of the purge at 30 is missing, and the key has changed at 40.
+        let is_accepted = |(unchecked_until_ms, missing_list_ms), message_ms| {
+            let source = Source {
+                purged_at_ms: 30,
+                key_changed_at_ms: 40,
+                unchecked_until_ms,
+                missing_list_ms,
+                ..Source::default()
+            };
+            Gap::find(&[], &source).is_accepted(&source, message_ms)
+        };
+        let stops = [(40, 30), (40, 0), (40, 20), (30, 30), (0, 0)];
+        assert_eq!(stops.map(|stop| is_accepted(stop, 10)), [true, false, false, false, false]);
+        assert_eq!(stops.map(|stop| is_accepted(stop, 35)), [true, true, true, false, false]);
     }
 }

@@ -274,7 +274,9 @@ impl<'a> Replay<'a> {
             match self.session.encoder.purges.judge(Some(&write.record), dating(message, &source)).await {
                 Ok(Verdict::Purged) => decisions.push(Some(Ok(()))),
                 Ok(Verdict::InDoubt(reason)) if !self.result.overwrites => decisions.push(Some(Err(reason))),
-                Ok(Verdict::Unchecked(gap)) if !self.result.overwrites => decisions.push(Some(Err(gap.refusal()))),
+                Ok(Verdict::Unchecked(gap) | Verdict::Accepted(gap)) if !self.result.overwrites => {
+                    decisions.push(Some(Err(gap.refusal())))
+                }
                 Ok(_) => decisions.push(None),
                 Err(error) => {
                     decisions.resize(round.writes.len(), Some(Err(error)));

@@ -201,8 +201,6 @@ impl<'a> Session<'a> {
     async fn skip_purged(&self, piece: &mut Piece) -> Result<(), Halt> {
         // A clock that is behind must not make a new message older than a purge.
         let now_ms = self.runner.context.runtime.now_millis().max(self.source().purged_at_ms).cast_signed();
-        // Not of the current source, in which another consumer's stop may have set the time already.
-        let accepted_until_ms = self.source().unchecked_until_ms;
         let (source, mut is_kept) = (self.current_source(), vec![true; piece.writes.len()]);
         for ((write, origin), is_kept) in piece.writes.iter_mut().zip(&piece.messages).zip(&mut is_kept) {
             let (record, timestamp_ms) = match origin {
@@ -210,10 +208,8 @@ impl<'a> Session<'a> {
                 Origin::Rejected { record, timestamp_ms } => (record.as_ref(), *timestamp_ms),
             };
             match self.encoder.purges.judge(record, Dating::of(timestamp_ms, now_ms, &source)).await? {
-                Verdict::Unchecked(gap) if gap.until_ms > accepted_until_ms => {
-                    return Err(Halt::Unchecked(gap));
-                }
-                Verdict::New | Verdict::Unchecked(_) => {}
+                Verdict::Unchecked(gap) => return Err(Halt::Unchecked(gap)),
+                Verdict::New | Verdict::Accepted(_) => {}
                 Verdict::Purged => *is_kept = false,
                 Verdict::InDoubt(_) if origin.is_rejected() => {}
                 Verdict::InDoubt(reason) => write.outcome = Some(Err(reason)),

@@ -11,6 +11,7 @@ use granary_types::{Error, ErrorKind};
 
 use crate::encoder::Definitions;
 use crate::halt::Halt;
+use crate::purges::Gap;
 use crate::runner::Runner;
 use crate::session::Session;
 
@@ -42,9 +43,15 @@ impl Runner {
         }
     }
 
-    async fn stop(&self, source: &Source, reason: String, unchecked_until_ms: u64) -> Result<(), Error> {
+    async fn stop(&self, source: &Source, reason: String, gap: Option<&Gap>) -> Result<(), Error> {
         tracing::error!(source = source.name, reason, "stopping the source");
-        let stop = Change::Stop(StopSource { revision: source.revision, reason: reason.clone(), unchecked_until_ms });
+        let (unchecked_until_ms, missing_list_ms) = gap.map_or((0, 0), |it| (it.until_ms, it.missing_list_ms));
+        let stop = Change::Stop(StopSource {
+            revision: source.revision,
+            reason: reason.clone(),
+            unchecked_until_ms,
+            missing_list_ms,
+        });
         let stopped = self.context.router.record_source_change(source.id, stop).await;
         stopped.map_err(|error| Error { message: format!("{reason}; stop the source: {error}"), ..error })
     }
@@ -54,8 +61,8 @@ impl Runner {
             Halt::Changed => return,
             Halt::Failed(error) => Err(error),
             Halt::Stop(reason) if reason == source.stop_reason => return,
-            Halt::Stop(reason) => self.stop(source, reason, 0).await,
-            Halt::Unchecked(gap) => self.stop(source, gap.stop_reason(), gap.until_ms).await,
+            Halt::Stop(reason) => self.stop(source, reason, None).await,
+            Halt::Unchecked(gap) => self.stop(source, gap.stop_reason(), Some(&gap)).await,
         };
         let Err(error) = stopped else { return };
         let mut status = self.status.lock();

@@ -8,7 +8,7 @@ from typing import ClassVar as _ClassVar, Optional as _Optional, Union as _Union
 DESCRIPTOR: _descriptor.FileDescriptor
 
 class Source(_message.Message):
-    __slots__ = ("name", "id", "rejected_group", "definition", "created_at_ms", "revision", "is_paused", "stop_reason", "run", "replay", "purged_at_ms", "unchecked_until_ms", "untrusted_timestamps", "key_changed_at_ms")
+    __slots__ = ("name", "id", "rejected_group", "definition", "created_at_ms", "revision", "is_paused", "stop_reason", "run", "replay", "purged_at_ms", "unchecked_until_ms", "untrusted_timestamps", "key_changed_at_ms", "missing_list_ms")
     NAME_FIELD_NUMBER: _ClassVar[int]
     ID_FIELD_NUMBER: _ClassVar[int]
     REJECTED_GROUP_FIELD_NUMBER: _ClassVar[int]
@@ -23,6 +23,7 @@ class Source(_message.Message):
     UNCHECKED_UNTIL_MS_FIELD_NUMBER: _ClassVar[int]
     UNTRUSTED_TIMESTAMPS_FIELD_NUMBER: _ClassVar[int]
     KEY_CHANGED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    MISSING_LIST_MS_FIELD_NUMBER: _ClassVar[int]
     name: str
     id: int
     rejected_group: str
@@ -37,7 +38,8 @@ class Source(_message.Message):
     unchecked_until_ms: int
     untrusted_timestamps: _containers.RepeatedCompositeFieldContainer[TimestampRange]
     key_changed_at_ms: int
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., rejected_group: _Optional[str] = ..., definition: _Optional[_Union[SourceDefinition, _Mapping]] = ..., created_at_ms: _Optional[int] = ..., revision: _Optional[int] = ..., is_paused: bool = ..., stop_reason: _Optional[str] = ..., run: _Optional[_Union[SourceRun, _Mapping]] = ..., replay: _Optional[_Union[SourceReplay, _Mapping]] = ..., purged_at_ms: _Optional[int] = ..., unchecked_until_ms: _Optional[int] = ..., untrusted_timestamps: _Optional[_Iterable[_Union[TimestampRange, _Mapping]]] = ..., key_changed_at_ms: _Optional[int] = ...) -> None: ...
+    missing_list_ms: int
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., rejected_group: _Optional[str] = ..., definition: _Optional[_Union[SourceDefinition, _Mapping]] = ..., created_at_ms: _Optional[int] = ..., revision: _Optional[int] = ..., is_paused: bool = ..., stop_reason: _Optional[str] = ..., run: _Optional[_Union[SourceRun, _Mapping]] = ..., replay: _Optional[_Union[SourceReplay, _Mapping]] = ..., purged_at_ms: _Optional[int] = ..., unchecked_until_ms: _Optional[int] = ..., untrusted_timestamps: _Optional[_Iterable[_Union[TimestampRange, _Mapping]]] = ..., key_changed_at_ms: _Optional[int] = ..., missing_list_ms: _Optional[int] = ...) -> None: ...
 
 class TimestampRange(_message.Message):
     __slots__ = ("first_ms", "last_ms")

@@ -506,6 +506,13 @@ def test_a_purged_record_does_not_come_back_under_another_identifier(granary, br
     define("id + 10 AS id, at, n")
     granary.wait_for("renamed", "stopped", "have got other record identifiers")
     granary.run("purge", "renamed", "--record=10", "--yes")
+    # The stop has not named this loss, so the resume does not accept it.
+    lost = min(cluster.directory.rglob("purged-records/renamed/*"))
+    content = lost.read_bytes()
+    lost.unlink()
+    granary.source("resume", "renamed")
+    granary.wait_for("renamed", "stopped", "has lost the list")
+    lost.write_bytes(content)
     granary.source("resume", "renamed")
     assert granary.numbers("renamed") == [1, 1, 2, 2]
     before = key_changed_at_ms()

@@ -154,7 +154,8 @@ impl CatalogState {
             Change::SetPaused(false) => (source.is_paused, source.stop_reason) = (false, String::new()),
             Change::Reset(new) if new.number == run.number + 1 => {
                 let new = SourceRun { topic_id: run.topic_id, new_topic_runs: run.new_topic_runs, ..new.clone() };
-                (source.run, source.stop_reason, source.unchecked_until_ms) = (Some(new), String::new(), 0)
+                (source.run, source.stop_reason) = (Some(new), String::new());
+                (source.unchecked_until_ms, source.missing_list_ms) = (0, 0);
             }
             Change::SetStart(start) if start.start_offsets.len() > SOURCE_PARTITIONS_MAX => {
                 return Err(Error::invalid(format!(
@@ -166,8 +167,10 @@ impl CatalogState {
             }
             Change::Stop(stop) if stop.revision == source.revision => {
                 // A resume accepts only the reason that it ends.
-                let accepted_ms = if source.stop_reason.is_empty() { source.unchecked_until_ms } else { 0 };
-                source.unchecked_until_ms = accepted_ms.max(stop.unchecked_until_ms);
+                if stop.unchecked_until_ms > 0 || !source.stop_reason.is_empty() {
+                    (source.unchecked_until_ms, source.missing_list_ms) =
+                        (stop.unchecked_until_ms, stop.missing_list_ms);
+                }
                 source.stop_reason.clone_from(&stop.reason);
             }
             Change::DistrustTimestamps(change) => {

@@ -98,13 +98,14 @@ fn a_resume_accepts_unchecked_messages_only_if_they_were_the_reason() {
         let present = |meta: &Meta| Source::clone(meta.state.view().source("source").expect("the source exists"));
         let Source { id, revision, .. } = present(&meta);
         let change = stop.map_or(Change::SetPaused(false), |unchecked_until_ms| {
-            Change::Stop(StopSource { revision, reason: "a reason".to_owned(), unchecked_until_ms })
+            let missing_list_ms = unchecked_until_ms / 2;
+            Change::Stop(StopSource { revision, reason: "a reason".to_owned(), unchecked_until_ms, missing_list_ms })
         });
         meta.apply(Command::ChangeSource(ChangeSource { source: id, change: Some(change) })).expect("it is current");
-        present(&meta).unchecked_until_ms
+        (present(&meta).unchecked_until_ms, present(&meta).missing_list_ms)
     };
-    assert_eq!([Some(7), Some(0), None].map(&mut change), [7, 0, 0]);
-    assert_eq!([Some(7), None, Some(0), None].map(&mut change), [7; 4]);
+    assert_eq!([Some(7), Some(0), None].map(&mut change), [(7, 3), (0, 0), (0, 0)]);
+    assert_eq!([Some(7), None, Some(0), None].map(&mut change), [(7, 3); 4]);
 }
 
 #[test]
