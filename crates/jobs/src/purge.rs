@@ -151,6 +151,7 @@ impl Context {
             self.tell_sources(job, &newest.group, &newest.records.iter().chain(records).collect()).await?;
         }
         for target in targets {
+            self.tell_rejecting_source(job, &target.group, &target.records).await?;
             self.erase_target(&mut purge, target).await?;
         }
         let logs = Box::pin(self.erase_in_serving_logs(&mut purge, records)).await?;

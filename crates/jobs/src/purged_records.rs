@@ -4,13 +4,14 @@
 //! list has the time of the purge before. So a consumer notices if any list is lost. All groups that have or had a name share their lists.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use futures::TryStreamExt;
 use granary_auth::{Action, Caller, Resource};
-use granary_catalog::SOURCES_VERSION;
+use granary_catalog::{SOURCES_VERSION, writes_to};
 use granary_proto::internal::AddPurge;
 use granary_proto::v1::{ListPurgedRecordsRequest, ListPurgedRecordsResponse, PurgedRecords};
-use granary_types::{ErrorKind, FeatureGroup, WriteStamp};
+use granary_types::{ErrorKind, FeatureGroup, FeatureGroupId, WriteStamp};
 use object_store::{ObjectMeta, ObjectStoreExt};
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
@@ -56,8 +57,27 @@ impl Context {
         group: &FeatureGroup,
         records: &BTreeSet<&String>,
     ) -> Result<(), Error> {
+        self.add_purge(job, group, records.iter().map(|it| xxh3_64(it.as_bytes())).collect()).await
+    }
+
+    /// If a group has the rejected messages of a source, tells that source that some of these messages are about to be erased.
+    /// Otherwise the source would store these messages again after a reset or a restore.
+    pub(crate) async fn tell_rejecting_source(
+        &self,
+        job: &RunningJob,
+        group: &FeatureGroup,
+        message_ids: &[String],
+    ) -> Result<(), Error> {
+        let catalog = Arc::clone(&self.catalog.borrow());
+        let source = catalog.sources().find(|it| it.id == group.id.0);
+        let target = source.and_then(|it| catalog.group_by_id(FeatureGroupId(it.definition().feature_group_id)));
+        let Some((source, target)) = source.zip(target) else { return Ok(()) };
+        self.add_purge(job, target, message_ids.iter().map(|it| source.hash_of_rejected(it)).collect()).await
+    }
+
+    /// Stores a list, and then records its purge in the catalog.
+    async fn add_purge(&self, job: &RunningJob, group: &FeatureGroup, hashes: Vec<u64>) -> Result<(), Error> {
         let (router, mut attempt) = (self.router.for_caller(job.caller.clone()), 0);
-        let hashes: Vec<_> = records.iter().map(|it| xxh3_64(it.as_bytes())).collect();
         loop {
             let catalog = router.current_catalog().await?;
             if catalog.membership().cluster_version < SOURCES_VERSION {
@@ -94,10 +114,10 @@ impl Context {
         Ok(older)
     }
 
-    /// The ids of the sources that write to a group.
+    /// The ids of the sources that write to a group, or reject messages into that group.
     pub(crate) fn sources_of(&self, group: &FeatureGroup) -> Vec<u32> {
         let catalog = self.catalog.borrow();
-        catalog.sources().filter(|it| it.definition().feature_group_id == group.id.0).map(|it| it.id).collect()
+        catalog.sources().filter(|it| writes_to(it, group, None)).map(|it| it.id).collect()
     }
 
     pub(crate) async fn list_purged_records(

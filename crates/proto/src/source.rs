@@ -52,6 +52,11 @@ impl Source {
         !self.is_paused && self.stop_reason.is_empty()
     }
 
+    /// What stands for a rejected message of this source in the lists of the purged records of the source's group.
+    pub fn hash_of_rejected(&self, message_id: &str) -> u64 {
+        xxh3_64_with_seed(message_id.as_bytes(), self.id.into())
+    }
+
     /// Whether `untrusted_timestamps` covers a timestamp.
     pub fn distrusts(&self, timestamp_ms: i64) -> bool {
         self.untrusted_timestamps.iter().any(|it| (it.first_ms..=it.last_ms).contains(&timestamp_ms))

@@ -21,6 +21,12 @@ impl Dating {
         }
     }
 
+    /// The earliest and the latest time at which the message may have been produced.
+    pub(crate) fn range_ms(self) -> (u64, u64) {
+        let latest_ms = self.latest_ms.max(0).cast_unsigned();
+        (if self.trusted_ms.is_some() { latest_ms } else { 0 }, latest_ms)
+    }
+
     /// The time from which a write counts as later than the message, in microseconds. The time of the reading would not do,
     /// because a message may have waited in the topic. Every write counts as later than a message from the future.
     pub(crate) fn earliest_us(self) -> i64 {

@@ -13,6 +13,7 @@ use tokio::sync::OnceCell;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::dating::Dating;
+use crate::rejected::MessageId;
 
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 const IN_DOUBT: &str = "the record was purged, and the message may be older than the purge, because its timestamp is missing, or \
@@ -70,22 +71,34 @@ impl Purges {
     /// # Errors
     /// `Unavailable` if the query service fails.
     pub(crate) async fn judge(&self, record: Option<&RecordIdentifier>, message: Dating) -> Result<Verdict, Error> {
-        let latest_ms = message.latest_ms.max(0).cast_unsigned();
-        let earliest_ms = if message.trusted_ms.is_some() { latest_ms } else { 0 };
+        let (earliest_ms, latest_ms) = message.range_ms();
         if earliest_ms >= self.source.purged_at_ms {
             return Ok(Verdict::New);
         }
-        let Lists { records, gap } = self.lists.get_or_try_init(|| self.load()).await?;
-        let last_purge = |hash| {
-            records[..records.partition_point(|(other, _)| *other <= hash)].last().filter(|(other, _)| *other == hash)
-        };
-        Ok(match record.and_then(|it| last_purge(xxh3_64(it.as_bytes()))).map_or(0, |(_, time_ms)| *time_ms) {
+        let lists @ Lists { gap, .. } = self.lists.get_or_try_init(|| self.load()).await?;
+        Ok(match record.map_or(0, |it| lists.last_purge_ms(xxh3_64(it.as_bytes()))) {
             purged_at_ms if purged_at_ms > latest_ms => Verdict::Purged,
             purged_at_ms if purged_at_ms > earliest_ms => Verdict::InDoubt(Error::invalid(IN_DOUBT)),
             _ if gap.until_ms <= earliest_ms => Verdict::New,
             _ if gap.is_accepted(&self.source, earliest_ms) => Verdict::Accepted(gap.clone()),
             _ => Verdict::Unchecked(gap.clone()),
         })
+    }
+
+    /// Whether this run or an earlier run has rejected a message, and the message was then purged from the rejected messages.
+    ///
+    /// # Errors
+    /// `Unavailable` if the query service fails.
+    pub(crate) async fn has_rejected(&self, id: MessageId, message: Dating) -> Result<bool, Error> {
+        let (earliest_ms, _) = message.range_ms();
+        if earliest_ms >= self.source.purged_at_ms {
+            return Ok(false);
+        }
+        let (lists, run) = (self.lists.get_or_try_init(|| self.load()).await?, self.source.run());
+        // Without ids of topics, only a rejected message that is still there would prove that the topic is the same.
+        let runs = if run.topic_id.is_empty() { 1..=id.run } else { run.runs_of_same_topic(id.run) };
+        let mut hashes = runs.map(|run| self.source.hash_of_rejected(&MessageId { run, ..id }.to_string()));
+        Ok(hashes.any(|hash| lists.last_purge_ms(hash) > earliest_ms))
     }
 
     async fn load(&self) -> Result<Lists, Error> {
@@ -105,6 +118,14 @@ impl Purges {
                 return Ok(Lists { records, gap: Gap::find(&links, &self.source) });
             }
         }
+    }
+}
+
+impl Lists {
+    /// 0 if no list has the hash.
+    fn last_purge_ms(&self, hash: u64) -> u64 {
+        let last = self.records[..self.records.partition_point(|(other, _)| *other <= hash)].last();
+        last.filter(|(other, _)| *other == hash).map_or(0, |(_, time_ms)| *time_ms)
     }
 }
 

@@ -54,7 +54,7 @@ pub(crate) enum Origin {
     /// The write goes to the source's group.
     Fitting(Message),
     /// The write goes to the rejected messages. The record is only known if a purge may concern the message, and its key can be read.
-    Rejected { record: Option<RecordIdentifier>, timestamp_ms: Option<i64> },
+    Rejected { id: MessageId, record: Option<RecordIdentifier>, timestamp_ms: Option<i64> },
 }
 
 impl Origin {
@@ -189,7 +189,8 @@ impl Reader {
                         (self.encoder.definitions.source.purged_at_ms, message.timestamp_ms);
                     let is_before_purge = timestamp_ms.is_some_and(|it| it < purged_at_ms.cast_signed());
                     let record = is_before_purge.then(|| self.encoder.record_of(&message)).flatten();
-                    piece.messages.push(Origin::Rejected { record, timestamp_ms });
+                    let (id, _) = place_of(&self.encoder, &self.claim, &message);
+                    piece.messages.push(Origin::Rejected { id, record, timestamp_ms });
                 }
             }
         }
@@ -221,7 +222,7 @@ pub(crate) fn check_last_messages(
     Ok(())
 }
 
-fn place_of(
+pub(crate) fn place_of(
     encoder: &Encoder,
     claim: &Claim,
     &Message { partition, offset, .. }: &Message,

@@ -20,7 +20,7 @@ use crate::halt::Halt;
 use crate::kafka::member::Sample;
 use crate::kafka::partitions::Partitions;
 use crate::purges::Verdict;
-use crate::reader::{BUFFER_BYTES, Origin, Piece, Reader, check_last_messages, reject};
+use crate::reader::{BUFFER_BYTES, Origin, Piece, Reader, check_last_messages, place_of, reject};
 use crate::runner::Runner;
 use crate::start::{check_partition_count, fix_start};
 use crate::topic_check::{KnownTopic, TopicCheck, check_topic_id};
@@ -153,22 +153,44 @@ impl<'a> Session<'a> {
     }
 
     async fn write_piece(&self, mut piece: Piece) -> Result<(), Halt> {
-        let runner = self.runner;
         self.distrust(&piece.future_timestamps).await?;
         self.skip_purged(&mut piece).await?;
         self.store_fingerprints(&piece).await?;
         self.write(&mut piece.writes).await?;
-        let mut refused = Vec::new();
-        for (write, origin) in piece.writes.iter().zip(&mut piece.messages) {
-            if let Some(Err(reason)) = &write.outcome {
-                let Origin::Fitting(message) = origin else { return Err(reason.clone().into()) };
-                refused.push(reject(&self.encoder, &self.claim, message, reason, runner.context.runtime.now_micros())?);
-                *origin = Origin::Rejected { record: None, timestamp_ms: message.timestamp_ms };
+        self.reject_refused(&mut piece).await?;
+        self.record(&piece)
+    }
+
+    /// Stores the messages whose writes were refused among the rejected messages, unless they were purged from there.
+    async fn reject_refused(&self, piece: &mut Piece) -> Result<(), Error> {
+        let (mut refused, mut is_kept, dating) = (Vec::new(), vec![true; piece.writes.len()], self.dating());
+        for ((write, origin), is_kept) in piece.writes.iter().zip(&mut piece.messages).zip(&mut is_kept) {
+            let Some(Err(reason)) = &write.outcome else { continue };
+            let Origin::Fitting(message) = origin else { return Err(reason.clone()) };
+            let ((id, _), timestamp_ms) = (place_of(&self.encoder, &self.claim, message), message.timestamp_ms);
+            *is_kept = !self.encoder.purges.has_rejected(id, dating(timestamp_ms)).await?;
+            if *is_kept {
+                refused.push(reject(
+                    &self.encoder,
+                    &self.claim,
+                    message,
+                    reason,
+                    self.runner.context.runtime.now_micros(),
+                )?);
+                *origin = Origin::Rejected { id, record: None, timestamp_ms };
             }
         }
+        piece.retain(&is_kept);
         self.write(&mut refused).await?;
-        refused.into_iter().try_for_each(|write| write.outcome.transpose().map(drop))?;
-        self.record(&piece)
+        refused.into_iter().try_for_each(|write| write.outcome.transpose().map(drop))
+    }
+
+    /// Returns a function that dates a message, which is read now, by its timestamp.
+    fn dating(&self) -> impl Fn(Option<i64>) -> Dating + use<> {
+        // A clock that is behind must not make a new message older than a purge.
+        let now_ms = self.runner.context.runtime.now_millis().max(self.source().purged_at_ms).cast_signed();
+        let source = self.current_source();
+        move |timestamp_ms| Dating::of(timestamp_ms, now_ms, &source)
     }
 
     /// Records timestamps that are in the future, because whoever reads their messages again later cannot see that.
@@ -199,15 +221,19 @@ impl<'a> Session<'a> {
 
     /// Leaves out the messages that are older than a purge of their records, and refuses the messages that may be.
     async fn skip_purged(&self, piece: &mut Piece) -> Result<(), Halt> {
-        // A clock that is behind must not make a new message older than a purge.
-        let now_ms = self.runner.context.runtime.now_millis().max(self.source().purged_at_ms).cast_signed();
-        let (source, mut is_kept) = (self.current_source(), vec![true; piece.writes.len()]);
+        let (purges, dating, mut is_kept) = (&self.encoder.purges, self.dating(), vec![true; piece.writes.len()]);
         for ((write, origin), is_kept) in piece.writes.iter_mut().zip(&piece.messages).zip(&mut is_kept) {
             let (record, timestamp_ms) = match origin {
                 Origin::Fitting(message) => (Some(&write.write().record), message.timestamp_ms),
-                Origin::Rejected { record, timestamp_ms } => (record.as_ref(), *timestamp_ms),
+                Origin::Rejected { id, timestamp_ms, .. }
+                    if purges.has_rejected(*id, dating(*timestamp_ms)).await? =>
+                {
+                    *is_kept = false;
+                    continue;
+                }
+                Origin::Rejected { record, timestamp_ms, .. } => (record.as_ref(), *timestamp_ms),
             };
-            match self.encoder.purges.judge(record, Dating::of(timestamp_ms, now_ms, &source)).await? {
+            match purges.judge(record, dating(timestamp_ms)).await? {
                 Verdict::Unchecked(gap) => return Err(Halt::Unchecked(gap)),
                 Verdict::New | Verdict::Accepted(_) => {}
                 Verdict::Purged => *is_kept = false,

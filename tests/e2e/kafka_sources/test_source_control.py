@@ -422,6 +422,24 @@ def test_a_bad_message_of_a_purged_record_is_not_stored(granary, broker):
     assert [len(granary.rejected(name)) for name in ("key0", "key1")] == [0, 2]
 
 
+def test_a_purged_rejected_message_is_not_stored_again(granary, broker):
+    """The messages at the offsets 2 and 3 fit, but belong to a purged record and have a timestamp that is not trusted."""
+    rejected = lambda: granary.wait("wiped") and [it["message_id"] for it in granary.sql("SELECT * FROM wiped_in_rejected ORDER BY 1")]
+    broker.send(topic := broker.create_topic(), [b"{ secret", b"{"])
+    broker.send(topic, events([0, 5]), timestamp=int(time.time() + 3_600) * 1_000)
+    granary.define(group("wiped"))
+    granary.run("purge", "wiped", "--record=0", "--yes")
+    granary.define(source("wiped", topic))
+    assert rejected() == ["1-0-0", "1-0-1", "1-0-2", "1-0-3"]
+    granary.run("purge", "wiped_in_rejected", "--record=1-0-0", "--record=1-0-2", "--yes")
+    granary.source("reset", "wiped", "--start=beginning")
+    assert rejected() == ["1-0-1", "1-0-3", "2-0-1", "2-0-3"]
+    granary.source("delete", "wiped")
+    broker.send(other := broker.create_topic(), [b"another"], timestamp=int(time.time() - 600) * 1_000)
+    granary.define(source("wiped", other))
+    assert rejected() == ["1-0-0"]
+
+
 def test_a_new_source_knows_the_purges_of_a_name_until_its_last_group_is_dropped(granary, broker, cluster):
     def delete():
         granary.source("delete", "migrated")
