@@ -48,7 +48,13 @@ impl ReplicaCallError {
     /// Converts it into the error of the whole request.
     pub fn into_error(self) -> Error {
         match self {
-            Self::NotLeader(_) => Error::new(ErrorKind::Unavailable, "the shard has no leader"),
+            Self::NotLeader(None) => Error::new(ErrorKind::Unavailable, "the shard has no leader"),
+            Self::NotLeader(Some(leader)) => Error::new(
+                ErrorKind::Unavailable,
+                format!(
+                    "the shard has no leader, or its leader cannot be reached from here: last_known_leader={leader}"
+                ),
+            ),
             Self::Refused(error) | Self::Unreachable(error) | Self::Lost(error) => error,
             Self::TimedOut => Error::new(ErrorKind::Unknown, "the node did not respond in time"),
             Self::TooLarge => Error::new(ErrorKind::Invalid, "the response is larger than a message may be"),
