@@ -19,7 +19,7 @@ use crate::runner::Runner;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 const RELOAD_INTERVAL: Duration = Duration::from_secs(10);
-/// A consumer that has not reached the meta group for so long gives up its partitions. An election takes much less time.
+/// A consumer that has not reached the meta group or a shard's leader for so long gives up its partitions. An election takes much less time.
 const CUT_OFF_AFTER: Duration = Duration::from_secs(20);
 const PROBE_INTERVAL: Duration = Duration::from_secs(2);
 
@@ -136,23 +136,22 @@ impl Consumer {
     }
 }
 
-/// Keeps the consumer out of its consumer groups while it is cut off from the cluster. Kafka would leave the partitions with a
-/// consumer that only reaches the brokers. Never returns.
+/// Keeps the consumer out of its consumer groups while it is cut off from the cluster or from a part of it. Kafka would leave the
+/// partitions with a consumer that only reaches the brokers. Never returns.
 async fn watch_cluster(context: &Context, runners: &Mutex<Runners>) {
     let (mut reached_at, mut was_cut_off) = (context.runtime.instant(), false);
     loop {
         let is_idle = runners.lock().is_empty();
-        if is_idle || context.router.current_catalog().await.is_ok() {
+        let failure = if is_idle { None } else { context.router.check_connectivity().await.err() };
+        if failure.is_none() {
             reached_at = context.runtime.instant();
         }
-        let is_cut_off = reached_at.elapsed() > CUT_OFF_AFTER;
-        if is_cut_off && !was_cut_off {
-            tracing::warn!(
-                "the meta group does not respond, so this consumer leaves its partitions to other consumers"
-            );
+        let reason = failure.filter(|_| reached_at.elapsed() > CUT_OFF_AFTER);
+        if let Some(reason) = reason.as_ref().filter(|_| !was_cut_off) {
+            tracing::warn!(%reason, "this consumer is cut off, and leaves its partitions to other consumers");
         }
-        runners.lock().values().flatten().for_each(|it| it.runner.member.stay_out(is_cut_off));
-        was_cut_off = is_cut_off;
+        runners.lock().values().flatten().for_each(|it| it.runner.member.stay_out(reason.clone()));
+        was_cut_off = reason.is_some();
         context.runtime.sleep(PROBE_INTERVAL).await;
     }
 }

@@ -110,6 +110,10 @@ impl Runner {
         }
         let mut partitions: Vec<_> =
             status.partitions.values().map(|it| it.report(runtime.instant(), runtime.now_millis())).collect();
+        // Other consumers have these partitions now, although the last session has not learned of that.
+        if self.member.stays_out() {
+            partitions.clear();
+        }
         partitions.iter_mut().filter(|_| of_kafka.is_some()).for_each(|partition| partition.end_offset = None);
         SourceReport {
             source: self.source,

@@ -13,7 +13,8 @@ from confluent_kafka import TopicPartition
 from confluent_kafka.admin import NewPartitions
 
 from brokers import Broker, Gateway, MockCluster, write_connections
-from restores import CONFLICT, IN_USE, INVALID, time_text
+from links import Link
+from restores import CONFLICT, IN_USE, INVALID, Sites, time_text
 from secured import TIME, Cluster
 from servers import paused, wait_until
 from source_commands import PATIENCE, Commands, source
@@ -587,6 +588,30 @@ def test_a_consumer_leaves_its_consumer_group_while_it_reaches_no_node(broker, t
             wait_until(lambda: not members(), PATIENCE, "the consumer has left", pause=0.5)
         broker.send(topic, events([2]))
         assert granary.numbers("cut") == [0, 1, 2]
+
+
+def test_a_consumer_leaves_its_partitions_while_it_cannot_reach_the_leader_of_a_shard(broker, tmp_path):
+    """The consumer reaches the meta group through the other two nodes."""
+    settings = {"kafka.connections": write_connections(tmp_path / "connections.toml", prod={"brokers": [broker.address]})}
+    with Sites(tmp_path) as sites:
+        site = sites("site", nodes=3, shards=3, settings=settings)
+        link = sites.enter_context(Link(site.nodes[-1].port))
+        site.nodes[-1].settings["node.advertise"] = site.settings["cluster.seeds"][-1] = link.address
+        granary, topic = Commands(site.start()), broker.create_topic()
+        granary.define(group("linked"), source("linked", topic))
+        consumer = site.add("consumer").start()
+        granary.wait("linked")
+        link.cut_pid = consumer.process.pid
+        broker.send(topic, [{"id": n, "at": TIME, "n": n} for n in range(100)])
+        granary.wait_for("linked", "waiting", "is up and leads shards cannot be reached")
+        wait_until(lambda: not any(consumer.samples("granary_source_partitions")), PATIENCE, "the consumer has left", pause=0.5)
+        other = site.add("consumer").start()
+        granary.wait_for("linked", "running")
+        assert granary.numbers("linked") == list(range(100))
+        other.stop()
+        link.cut_pid = None
+        broker.send(topic, events([100]))
+        assert granary.numbers("linked") == list(range(101))
 
 
 def test_files_describe_a_source(granary, tmp_path):

@@ -1,22 +1,33 @@
 //! Lists, describes, controls and deletes sources. A plan of definitions creates them.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::future::join_all;
 use granary_auth::{Action, AuditEntry, Caller, Resource};
-use granary_catalog::{CatalogView, fetch_reports, source_status};
+use granary_catalog::{CatalogView, NodeEntry, fetch_reports, source_status};
 use granary_proto::SourceStart;
+use granary_proto::internal::admin_client::AdminClient;
 use granary_proto::internal::change_source::Change;
 use granary_proto::internal::meta_command::Command;
-use granary_proto::internal::{AddPurge, ChangeSource, DeleteSource, ProcessReport};
+use granary_proto::internal::{
+    AddPurge, ChangeSource, DeleteSource, DescribeClusterRequest, NodeDescription, ProcessReport, ReadShardsRequest,
+};
 use granary_proto::v1::{
     ReplaySourceRequest, ResetSourceRequest, Source, SourceDefinition, SourceReplay, SourceRun, SourceStatus,
 };
-use granary_types::Error;
+use granary_shard_client::ReplicaCallError;
+use granary_transport::{Channel, methods};
+use granary_types::{Error, ErrorKind, NodeId};
 use serde_json::{Value, json};
+use tokio::time::timeout;
 
 use crate::Router;
 use crate::admin::feature_services::done;
 use crate::catalog::find_group;
+
+const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 
 impl Router {
     /// The sources whose groups the caller may describe, sorted by name.
@@ -123,6 +134,38 @@ impl Router {
         self.sync_catalog(None).await.map(|()| self.context.view())
     }
 
+    /// Checks that this process reaches the meta group, and each shard's leader that the meta group reaches.
+    ///
+    /// # Errors
+    /// `Unavailable`, with what cannot be reached.
+    pub async fn check_connectivity(&self) -> Result<(), Error> {
+        let (catalog, replicas) = (self.current_catalog().await?, &self.context.replicas);
+        let probe = |node: &NodeEntry| {
+            let (id, channel) = (node.id, replicas.channel(&node.address));
+            async move { Some((id, responsive(channel.ok()?).await?)) }
+        };
+        let probes: Vec<_> = catalog.nodes().iter().map(probe).collect();
+        let reached: BTreeMap<_, _> = join_all(probes).await.into_iter().flatten().collect();
+        let Some(any) = reached.values().next().filter(|_| reached.len() < catalog.nodes().len()) else {
+            return Ok(());
+        };
+        let mut admin = AdminClient::new(any.clone());
+        // Without a description, the other nodes may be down for all processes.
+        let Ok(Ok(cluster)) = timeout(PROBE_TIMEOUT, admin.describe_cluster(DescribeClusterRequest {})).await else {
+            return Ok(());
+        };
+        let cluster = cluster.into_inner();
+        let leads = |node| cluster.shards.iter().any(|it| it.shard != 0 && it.leader_node == node);
+        match cluster.nodes.iter().find(|it| it.state == "up" && !reached.contains_key(&NodeId(it.id)) && leads(it.id))
+        {
+            Some(NodeDescription { id, address, .. }) => Err(Error::new(
+                ErrorKind::Unavailable,
+                format!("a node that is up and leads shards cannot be reached from here: node={id} address={address}"),
+            )),
+            None => Ok(()),
+        }
+    }
+
     /// Returns the reports of the processes, and then brings the catalog up to date.
     async fn reports_and_catalog(&self) -> Result<Vec<ProcessReport>, Error> {
         let _permit = self.context.admit(1)?;
@@ -179,4 +222,11 @@ pub(super) fn authorize_writes(
     let Resource::Group(group) = group else { return Ok(()) };
     let protected = caller.protected_features(group)?;
     protected.check_unprotected(protected.ordinals(), "a source writes every feature")
+}
+
+/// The channel, if its node responds to a read without keys, even with an error.
+async fn responsive(channel: Channel) -> Option<Channel> {
+    let probed =
+        timeout(PROBE_TIMEOUT, channel.call_method(&methods::READ_SHARDS, &ReadShardsRequest::default())).await.ok()?;
+    matches!(probed.map_err(ReplicaCallError::from), Ok(_) | Err(ReplicaCallError::Refused(_))).then_some(channel)
 }

@@ -3,7 +3,6 @@
 //! The member fetches no messages. So it stays in its group however long the shards hold the messages back.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use std::time::Duration;
 
 use granary_runtime::Runtime;
@@ -61,7 +60,8 @@ struct Shared {
     problem: Mutex<Option<Error>>,
     wanted_time_ms: Mutex<Option<i64>>,
     uncommitted: Mutex<Vec<(u32, u64)>>,
-    stays_out: AtomicBool,
+    /// Why the member stays out of its group.
+    absence: Mutex<Option<Error>>,
     last_error: LastError,
     has_left: CancellationToken,
 }
@@ -104,9 +104,10 @@ impl Member {
         sample.expect("the sample fits")
     }
 
-    /// Why the last sample has failed, or why the group does not take this member.
+    /// Why this member stays out of its group, why the last sample has failed, or why the group does not take this member.
     pub(crate) fn problem(&self) -> Option<Error> {
-        self.shared.problem.lock().clone()
+        let absence = self.shared.absence.lock().clone();
+        absence.or_else(|| self.shared.problem.lock().clone())
     }
 
     /// Tells Kafka how far partitions are written, for tools that show the lag of groups. No consumer reads these offsets.
@@ -114,9 +115,13 @@ impl Member {
         *self.shared.uncommitted.lock() = offsets;
     }
 
-    /// While a member stays out of its group, the other members have its partitions. It goes on sampling.
-    pub(crate) fn stay_out(&self, stays_out: bool) {
-        self.shared.stays_out.store(stays_out, Relaxed);
+    /// While a member has a reason to stay out of its group, the other members have its partitions. It goes on sampling.
+    pub(crate) fn stay_out(&self, reason: Option<Error>) {
+        *self.shared.absence.lock() = reason;
+    }
+
+    pub(crate) fn stays_out(&self) -> bool {
+        self.shared.absence.lock().is_some()
     }
 
     /// Leaves the group, so that the other members get the partitions at once.
@@ -168,7 +173,8 @@ impl MemberThread {
 
     /// Leaves or joins the group as [`Member::stay_out`] has asked. Returns whether the member is outside now.
     fn update_subscription(&self, is_out: bool) -> bool {
-        match (is_out, self.shared.stays_out.load(Relaxed)) {
+        let stays_out = self.shared.absence.lock().is_some();
+        match (is_out, stays_out) {
             (false, true) => {
                 self.client.unsubscribe();
                 true
