@@ -140,7 +140,8 @@ impl Gap {
             (true, _) => "resume the source, and repeat the purges once it has caught up",
             (false, 0) => "repeat the purges with the present identifiers, and then resume the source",
             (false, _) => {
-                "restore the lists or repeat the purges with the present identifiers, and then resume the source"
+                "restore the lists or repeat all purges up to that time with the present identifiers, because earlier lists may be \
+                 lost too, and then resume the source"
             }
         };
         let missing = match is_displaced {
