@@ -24,8 +24,9 @@ use crate::audit::{self, AuditEntry};
 use crate::authorizer::Authorizer;
 use crate::browsers::{AllowedHosts, host_of, is_cross_origin};
 use crate::caller::{Caller, StoredCaller};
-use crate::entities::Resource;
+use crate::resource::Resource;
 use crate::issuer::{self, Issuer};
+use crate::policy_engine::{NoPolicyEngine, PolicyEngine};
 use crate::principal::{ADMIN, CLUSTER, Credential, Principal};
 use crate::refusals::Refusals;
 use crate::tokens::TokenVerifier;
@@ -77,6 +78,8 @@ pub struct Settings {
     pub require_peer_certificate: bool,
     /// The principals that may do everything: names, and `role:<name>`.
     pub administrators: Vec<String>,
+    /// Evaluates the policies. By default every policy is refused.
+    pub policy_engine: Arc<dyn PolicyEngine>,
     /// The start of ARNs, `arn:aws:sagemaker:<region>:<account>:`.
     pub arn_prefix: String,
     /// The file of the audit log; `None` for the log of the process.
@@ -96,6 +99,7 @@ impl Default for Settings {
             allowed_hosts: AllowedHosts::default(),
             require_peer_certificate: false,
             administrators: vec![ADMIN.to_owned()],
+            policy_engine: Arc::new(NoPolicyEngine::default()),
             arn_prefix: "arn:aws:sagemaker:us-east-1:000000000000:".to_owned(),
             audit_log: None,
         }
@@ -147,7 +151,8 @@ impl AccessControl {
         &self.0.authorizer.meters
     }
 
-    fn new(runtime: &Runtime, settings: Settings) -> Self {
+    /// Like [`Self::start`], but reads no access keys.
+    pub fn new(runtime: &Runtime, settings: Settings) -> Self {
         let authorizer = Authorizer {
             runtime: runtime.clone(),
             administrators: settings.administrators.iter().cloned().collect(),
@@ -157,6 +162,7 @@ impl AccessControl {
             meters: Meters::new(runtime),
             awaits_revocations: AtomicBool::new(settings.awaits_catalog && settings.access_keys.is_some()),
             catalog: std::sync::OnceLock::new(),
+            engine: Arc::clone(&settings.policy_engine),
             policies: watch::Sender::new(None),
         };
         let anonymous = IntCounter::new("granary_auth_anonymous_requests_total", "Requests served without credentials");
@@ -376,7 +382,7 @@ impl AccessControl {
     /// Waits until decisions use at least this [`Policies::version`].
     pub async fn wait_for_policies(&self, version: u64) {
         let mut policies = self.0.authorizer.policies.subscribe();
-        policies.wait_for(|it| it.as_ref().is_some_and(|it| it.source.version >= version)).await.ok();
+        policies.wait_for(|it| it.as_ref().is_some_and(|it| it.source().version >= version)).await.ok();
     }
 
     async fn verify_header(&self, header: &HeaderValue) -> Result<Arc<Credential>, Error> {

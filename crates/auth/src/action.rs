@@ -170,7 +170,7 @@ impl Action {
     }
 
     /// Whether its resources are features, which need no permit.
-    pub(crate) fn is_on_features(self) -> bool {
+    pub fn is_on_features(self) -> bool {
         self.resource_type() == ResourceType::Feature
     }
 

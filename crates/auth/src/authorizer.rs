@@ -16,8 +16,8 @@ use tokio::sync::watch;
 
 use crate::action::Action;
 use crate::audit::Change;
-use crate::decision::CompiledPolicies;
-use crate::entities::{self, Resource};
+use crate::policy_engine::{PolicyEngine, time_text};
+use crate::resource::Resource;
 use crate::principal::{CLUSTER, Credential, Principal};
 use crate::refusals::Refusals;
 
@@ -37,8 +37,10 @@ pub(crate) struct Authorizer {
     pub(crate) awaits_revocations: AtomicBool,
     /// The catalog that the policies come from.
     pub(crate) catalog: OnceLock<watch::Receiver<Arc<CatalogView>>>,
+    /// The engine without any policies.
+    pub(crate) engine: Arc<dyn PolicyEngine>,
     /// `None` while the policies are unknown or cannot be parsed. Then only administrators get in.
-    pub(crate) policies: watch::Sender<Option<Arc<CompiledPolicies>>>,
+    pub(crate) policies: watch::Sender<Option<Arc<dyn PolicyEngine>>>,
 }
 
 impl Authorizer {
@@ -46,7 +48,7 @@ impl Authorizer {
     pub(crate) fn change(&self, source_ip: IpAddr, action: Action, resource: Resource<'_>, details: Value) -> Change {
         Change {
             file: self.audit_log.clone(),
-            time: entities::time_text(self.runtime.now_millis()),
+            time: time_text(self.runtime.now_millis()),
             principal: None,
             source_ip,
             action: action.name(),
@@ -84,15 +86,15 @@ impl Authorizer {
         Error::new(ErrorKind::Unavailable, format!("the process has not received the catalog yet{cause}"))
     }
 
-    pub(crate) fn current(&self) -> Result<Arc<CompiledPolicies>, Error> {
+    pub(crate) fn current(&self) -> Result<Arc<dyn PolicyEngine>, Error> {
         let policies = self.policies.borrow().clone();
         policies.ok_or_else(|| Error::new(ErrorKind::Unavailable, "the policies have not been loaded yet"))
     }
 
     /// Replaces the policies, and so forgets all decisions. Blocks while they are parsed.
     pub(crate) fn install(&self, source: Arc<Policies>) -> Result<(), Error> {
-        let compiled =
-            CompiledPolicies::new(source, self.current().ok().as_deref(), self.arn_prefix.clone()).map(Arc::new);
+        let previous = self.current().unwrap_or_else(|_| Arc::clone(&self.engine));
+        let compiled = previous.with_policies(source, &self.arn_prefix);
         self.policies.send_replace(compiled.clone().ok());
         compiled.map(drop)
     }
@@ -100,7 +102,7 @@ impl Authorizer {
     /// Installs the policies of the catalog whenever they change.
     pub(crate) async fn follow(self: Arc<Self>, mut catalog: watch::Receiver<Arc<CatalogView>>) {
         loop {
-            let installed = self.current().ok().map(|policies| policies.source.version);
+            let installed = self.current().ok().map(|policies| policies.source().version);
             let changed = catalog.wait_for(|view| view.version > 0 && installed != Some(view.policies().version));
             let Ok(source) = changed.await.map(|view| Arc::clone(view.policies())) else { return };
             let own = Arc::clone(&self);

@@ -17,7 +17,8 @@ use crate::action::Action;
 use crate::audit::{AuditEntry, Change};
 use crate::authorizer::Authorizer;
 use crate::decision::{HiddenFeatures, Verdict};
-use crate::entities::{self, Resource};
+use crate::resource::Resource;
+use crate::policy_engine::RequestContext;
 use crate::principal::{CLUSTER, Credential, METRICS_SCRAPER, Principal};
 
 /// The name under which callers without credentials are metered.
@@ -449,10 +450,10 @@ impl Caller {
             return plain(Decision::MetricsScraper { is_allowed: matches!(action, Action::ReadMetrics) });
         }
         let policies = authorizer.current()?;
-        if !policies.source.are_enforced() {
+        if !policies.source().are_enforced() {
             return plain(Decision::NoPolicies { is_allowed: !action.is_privileged() });
         }
-        let context = || entities::context(connection, authorizer.runtime.now_millis());
+        let context = RequestContext { connection, runtime: &authorizer.runtime };
         let (verdict, mut hidden) = policies.decide(&credential.principal, action, resource, context);
         if let (Resource::Group(group), Verdict::Permitted(_)) = (resource, &verdict)
             && (group.view_version.is_some() || group.is_generated())

@@ -3,9 +3,8 @@
 //! * [`AccessControl`] turns the credentials of a request into a [`Caller`]: an access key, a token of an issuer, or a
 //!   client certificate. Nothing else makes a caller from a request. It also refuses requests that foreign web pages
 //!   make.
-//! * A [`Caller`] is asked before each operation. It evaluates the Cedar policies of the catalog, and writes the audit
-//!   log.
-//! * [`policy`] validates policies, and [`iam`] translates AWS's policy documents into them.
+//! * A [`Caller`] is asked before each operation. It has a [`PolicyEngine`] evaluate the policies of the catalog, and
+//!   writes the audit log.
 //!
 //! `docs/operations/security.md` and `docs/operations/permissions.md` describe the behaviour.
 
@@ -17,12 +16,11 @@ mod authorizer;
 mod browsers;
 mod caller;
 mod decision;
-mod entities;
-pub mod iam;
 mod issuer;
-pub mod policy;
+mod policy_engine;
 mod principal;
 mod refusals;
+mod resource;
 mod tokens;
 
 pub use access_control::{AccessControl, KeySource, Settings, as_bearer};
@@ -31,7 +29,8 @@ pub use action::{Action, ResourceType, schema_text};
 pub use audit::AuditEntry;
 pub use browsers::{AllowedHosts, may_be_foreign_link};
 pub use caller::{Caller, Explanation, ProtectedFeatures};
-pub use decision::HiddenFeatures;
-pub use entities::Resource;
+pub use decision::{HiddenFeatures, Verdict};
+pub use policy_engine::{NoPolicyEngine, PolicyEngine, RequestContext};
+pub use resource::Resource;
 pub use issuer::Issuer;
 pub use principal::{ADMIN, CLUSTER, Principal};

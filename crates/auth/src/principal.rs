@@ -24,8 +24,7 @@ const ROLE_COUNT_MAX: usize = 1_000;
 pub struct Principal {
     name: Arc<str>,
     roles: BTreeSet<String>,
-    /// A hash of name and roles, by which decisions are remembered.
-    pub(crate) digest: u128,
+    digest: u128,
 }
 
 impl Principal {
@@ -52,6 +51,11 @@ impl Principal {
     /// The name, as in `User::"name"`.
     pub fn name(&self) -> &Arc<str> {
         &self.name
+    }
+
+    /// A hash of name and roles, by which decisions are remembered.
+    pub fn digest(&self) -> u128 {
+        self.digest
     }
 
     /// The names of its roles.

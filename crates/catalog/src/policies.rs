@@ -1,4 +1,4 @@
-//! The access policies of a cluster, as texts. `granary-auth` parses and evaluates them.
+//! The access policies of a cluster, as texts. `granary-policies` parses and evaluates them.
 
 use std::collections::BTreeMap;
 

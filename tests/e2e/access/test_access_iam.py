@@ -1,7 +1,7 @@
 """Imported IAM documents: the server must decide as moto's evaluator does, and as AWS documents it.
 
 moto has no NotResource and no `?`, minds the case of actions, and takes a condition that does not hold for a Deny. So
-the random documents have none of these. They have expected values here and in `crates/auth/src/iam/tests.rs`.
+the random documents have none of these. They have expected values here and in `crates/policies/src/iam/tests.rs`.
 """
 
 import collections

@@ -7,7 +7,8 @@ use granary_types::{Error, FeatureGroup, FeatureOrdinal};
 use super::{Caller, Decision};
 use crate::action::Action;
 use crate::decision::{HiddenFeatures, Verdict};
-use crate::entities::{self, Resource};
+use crate::resource::Resource;
+use crate::policy_engine::RequestContext;
 use crate::principal::METRICS_SCRAPER;
 
 /// The protected features of a group, for one caller. They do not depend on the caller's permissions on the group.
@@ -31,8 +32,8 @@ impl Caller {
             && !self.is_unrestricted()
         {
             let policies = caller.authorizer.current()?;
-            let context = || entities::context(&caller.connection, caller.authorizer.runtime.now_millis());
-            if policies.may_forbid_features {
+            let context = RequestContext { connection: &caller.connection, runtime: &caller.authorizer.runtime };
+            if policies.may_forbid_features() {
                 hidden = policies.forbidden_features(principal, Action::ReadFeature, group, context);
                 unwritable = policies.forbidden_features(principal, Action::WriteFeature, group, context);
                 let hidden_in = |input| {

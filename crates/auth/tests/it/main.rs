@@ -1,6 +1,5 @@
-//! Tests of authentication and authorization.
+//! Tests of authentication.
 
 #![allow(clippy::disallowed_methods, reason = "tests run in real time")]
 
 mod credentials;
-mod decisions;

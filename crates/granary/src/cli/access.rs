@@ -6,7 +6,7 @@ mod keys;
 use std::path::Path;
 
 use anyhow::Context as _;
-use granary_auth::iam::{self, Grantee};
+use granary_policies::iam::{self, Grantee};
 use granary_auth::{AccessKey, schema_text};
 use granary_catalog::Policies;
 use granary_proto::v1;

@@ -179,6 +179,7 @@ fn access_settings(config: &Config, process_key: Option<AccessKey>) -> anyhow::R
         allowed_hosts: allowed_hosts(config),
         require_peer_certificate: config.tls.is_required(),
         administrators: auth.administrators.clone(),
+        policy_engine: super::service_settings::policy_engine(),
         arn_prefix: format!("arn:aws:sagemaker:{}:{}:", config.sagemaker.region, config.sagemaker.account_id),
         audit_log: auth.audit_log.clone(),
     })

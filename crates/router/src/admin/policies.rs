@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use granary_auth::{Action, Resource, policy};
+use granary_auth::{Action, Resource};
 use granary_catalog::{CatalogView, Policies};
 use granary_proto::internal::meta_command::Command;
 use granary_proto::v1;
@@ -26,8 +26,9 @@ impl Router {
         let view = self.context.view();
         let updated_by = self.caller.principal().map(|principal| principal.name().to_string()).unwrap_or_default();
         let stored = v1::Policy { name, text, updated_by, updated_at_ms: self.context.runtime.now_millis() };
+        let engine = Arc::clone(&self.context.settings.policy_engine);
         let validate =
-            move || policy::validate(&stored.name, &stored.text, (!allow_unknown).then_some(&view)).map(|()| stored);
+            move || engine.validate(&stored.name, &stored.text, (!allow_unknown).then_some(&view)).map(|()| stored);
         let validated = self.context.runtime.blocking(validate).await;
         let stored =
             validated.map_err(|error| Error::new(ErrorKind::Internal, format!("validate the policy: {error}")))??;

@@ -3,7 +3,8 @@
 use std::sync::Arc;
 
 use cedar_policy::{Authorizer, Context, Decision, Entities, PolicySet, Request, Schema};
-use granary_auth::{AccessControl, Action, Caller, Principal, Resource, policy, schema_text};
+use granary_auth::{AccessControl, Action, Caller, Principal, Resource, Settings, schema_text};
+use granary_policies::{CedarEngine, policy};
 use granary_catalog::{CatalogView, Policies};
 use granary_proto::convert::feature_group_from_wire;
 use granary_proto::v1;
@@ -35,8 +36,12 @@ fn policies(text: &str) -> Policies {
     Policies::new(1, [v1::Policy { name: "p".into(), text: text.into(), ..Default::default() }])
 }
 
+fn with_cedar() -> AccessControl {
+    AccessControl::new(&Runtime::system(), Settings { policy_engine: Arc::new(CedarEngine::default()), ..Settings::default() })
+}
+
 fn with_policy(text: &str) -> AccessControl {
-    let access = AccessControl::open(&Runtime::system());
+    let access = with_cedar();
     access.set_policies(policies(text)).expect("it can be parsed");
     access
 }
@@ -48,7 +53,7 @@ fn caller(access: &AccessControl, name: &str, role: &str, is_tls: bool) -> Calle
 
 #[test]
 fn only_administrators_get_in_while_the_policies_are_unknown_or_unreadable() {
-    let access = AccessControl::open(&Runtime::system());
+    let access = with_cedar();
     let check =
         |name| caller(&access, name, "r", false).authorize(Action::Search, Resource::Cluster).map_err(|it| it.kind);
     assert_eq!([check("ann"), check("admin")], [Err(ErrorKind::Unavailable), Ok(())]);
@@ -56,6 +61,29 @@ fn only_administrators_get_in_while_the_policies_are_unknown_or_unreadable() {
     assert_eq!(check("ann"), Ok(()));
     access.set_policies(policies("the syntax of a later version")).expect_err("it cannot be parsed");
     assert_eq!([check("ann"), check("admin")], [Err(ErrorKind::Unavailable), Ok(())]);
+}
+
+#[test]
+fn without_an_engine_a_policy_lets_only_administrators_in() {
+    let access = AccessControl::open(&Runtime::system());
+    let check =
+        |name| caller(&access, name, "r", false).authorize(Action::Search, Resource::Cluster).map_err(|it| it.kind);
+    access.set_policies(Policies::default()).expect("there are none");
+    assert_eq!(check("ann"), Ok(()));
+    let refusal = access.set_policies(policies(EVERYTHING)).expect_err("there is no engine");
+    assert_eq!(refusal.message, "this build of Granary lacks the feature `policies`");
+    assert_eq!([check("ann"), check("admin")], [Err(ErrorKind::Unavailable), Ok(())]);
+}
+
+#[test]
+fn a_resource_is_written_as_cedar_writes_it() {
+    for name in ["users", "a\"b\\c", "it's\n\0", "\u{301}é\u{301}*"] {
+        let uid = cedar_policy::EntityUid::from_type_name_and_id(
+            "FeatureService".parse().expect("a type"),
+            cedar_policy::EntityId::new(name),
+        );
+        assert_eq!(Resource::Service(name).to_string(), uid.to_string());
+    }
 }
 
 #[test]

@@ -6,11 +6,11 @@
 use std::net::IpAddr;
 
 use chrono::{DateTime, Datelike, SecondsFormat};
+use granary_auth::{Action};
 
 use super::Report;
 use super::expression::{Clause, any_of, any_of_as_operand, equals, join, like, quote, refuse_variable};
 use super::json::Json;
-use crate::action::Action;
 use crate::entities::case_insensitive_tag;
 
 /// Each clause nests the statement one level deeper.

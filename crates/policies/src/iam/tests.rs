@@ -3,13 +3,12 @@
 use std::collections::BTreeMap;
 
 use cedar_policy::{Authorizer, Context, Decision, PolicySet};
+use granary_auth::{Action, Principal, Resource};
 use serde_json::{Value, json};
 
 use super::{DOCUMENT_BYTES_MAX, Grantee, Options, Translation, matches_pattern, translate};
-use crate::action::Action;
-use crate::entities::{RequestEntities, Resource};
+use crate::entities::RequestEntities;
 use crate::policy;
-use crate::principal::Principal;
 
 const ARN_PREFIX: &str = "arn:aws:sagemaker:us-east-1:000000000000:";
 const STRICT: Options = Options { grantee: Grantee::Everyone, skip_unknown_actions: false };

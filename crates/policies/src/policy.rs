@@ -6,14 +6,13 @@ use cedar_policy::{
     ActionConstraint, Effect, EntityUid, Policy, PolicyId, PolicySet, PrincipalConstraint, ResourceConstraint, Schema,
     ValidationMode, Validator,
 };
+use granary_auth::{Action, schema_text, Principal};
 use granary_catalog::{CatalogView, POLICY_BYTES_MAX};
 use granary_types::{Error, ErrorKind};
 use miette::Diagnostic;
 use serde_json::Value;
 
-use crate::action::{Action, schema_text};
 use crate::entities::parts;
-use crate::principal::Principal;
 
 /// The most operators and brackets in a statement. It bounds the depth to which Cedar's parser recurses.
 const OPERATORS_MAX: usize = 1_000;

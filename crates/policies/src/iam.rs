@@ -15,13 +15,13 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use cedar_policy::Effect;
+use granary_auth::{Principal};
 use granary_types::Error;
 
 use self::actions::Actions;
 use self::expression::Clause;
 use self::json::{Json, Object};
 use crate::policy;
-use crate::principal::Principal;
 
 /// The limit of IAM's API.
 const DOCUMENT_BYTES_MAX: usize = 128 << 10;

@@ -7,10 +7,10 @@
 use std::collections::BTreeSet;
 
 use cedar_policy::Effect;
+use granary_auth::{Action};
 
 use super::expression::{LINE_LEN_MAX, quote};
 use super::{Patterns, Report, matches_pattern};
-use crate::action::Action;
 
 /// The actions of a statement.
 pub(super) struct Actions {

@@ -1,0 +1,3 @@
+//! Tests of authorization.
+
+mod decisions;
