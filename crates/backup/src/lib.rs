@@ -18,7 +18,6 @@
 mod archive;
 mod archiver;
 mod base;
-mod client;
 mod data_keys;
 mod erasures;
 mod error;
@@ -38,7 +37,7 @@ pub use archive::Archive;
 pub use archiver::Archiver;
 pub use archiver::coverage::Coverage;
 pub use base::Base;
-pub use client::ClusterClient;
+pub use granary_shard_client::ClusterClient;
 pub use data_keys::check_has_key;
 pub use erasures::Erasures;
 pub use error::{Error, time_text};

@@ -7,6 +7,7 @@
 
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests run in real time"))]
 
+mod cluster_client;
 mod deadline;
 mod error;
 mod hedging;
@@ -18,6 +19,7 @@ mod replica_selector;
 mod retry_budget;
 mod settings;
 
+pub use cluster_client::ClusterClient;
 pub use deadline::Deadline;
 pub use error::{ReplicaCallError, TIMED_OUT, not_leader};
 pub use leader_cache::LeaderCache;

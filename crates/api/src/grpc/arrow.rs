@@ -6,7 +6,7 @@ use arrow::array::{Array, ArrayRef, DictionaryArray, Int8Array, RecordBatch, Str
 use arrow::datatypes::{Field, Int8Type, Schema};
 use arrow::error::ArrowError;
 use arrow::ipc::writer::StreamWriter;
-use granary_ingest::columns::to_array;
+use granary_columns::to_array;
 use granary_proto::v1;
 use granary_router::{EntityStatus, FeatureColumns};
 use granary_types::{Error, ErrorKind, EventTime};

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use granary_auth::Action;
-use granary_ingest::columns::{count_rows, parse_columns};
+use granary_columns::{count_rows, parse_columns};
 use granary_proto::convert::{kind_code, ttl_from_wire};
 use granary_proto::{RawMessage, v1};
 use granary_router::{PutColumn, PutRecordsCommand, Router, Session, WriteAck};

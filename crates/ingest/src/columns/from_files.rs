@@ -5,12 +5,12 @@ use std::collections::HashSet;
 
 use arrow::array::{ArrayRef, RecordBatch, RecordBatchOptions};
 use arrow::datatypes::{Field, Schema};
+use granary_columns::put_columns;
 use granary_row::Cells;
 use granary_row::columns::PutColumn;
 use granary_types::record::{RawValue, check_identifier_type};
 use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureType, Scalar};
 
-use super::from_arrow::put_columns;
 use crate::format::json::check_column_literals;
 use crate::{Literal, LocalZone, check_literal, parse_json_list};
 

@@ -18,7 +18,7 @@ use granary_row::columns::{Blobs, PutColumn, Texts, Values};
 use granary_types::number::{FLOAT32_INEXACT_FROM, FLOAT64_INEXACT_FROM};
 use granary_types::{Error, EventTime, FeatureGroup, FeatureType, MESSAGE_LEN_MAX};
 
-use super::to_json::{take, to_json};
+use crate::to_json::{take, to_json};
 
 /// The marker before the length of each message, except in old streams.
 const CONTINUATION: [u8; 4] = [0xff; 4];

@@ -1,4 +1,4 @@
-//! The calls to the nodes that backups and restores make.
+//! The calls to the nodes that change or read a whole cluster: those of backups, restores and administration.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,11 +18,12 @@ use granary_proto::internal::{
     ProposeRequest, ReadBaseRequest, ReadLogRequest, ReadLogResponse, RemoveTracesRequest, meta_reply,
 };
 use granary_runtime::{Backoff, Runtime};
-use granary_shard_client::{Deadline, ReplicaCallError, ReplicaClient, ReplicaPolicy, not_leader};
 use granary_transport::Channel;
 use granary_types::{Error, ErrorKind, NodeId, StreamId};
 use tokio::sync::watch;
 use tonic::Status;
+
+use crate::{Deadline, ReplicaCallError, ReplicaClient, ReplicaPolicy, Settings, not_leader};
 
 /// Short, because a node that hangs delays the backup of all shards.
 const POLL_TIMEOUT: Duration = Duration::from_secs(2);
@@ -47,7 +48,7 @@ pub struct ClusterClient {
 impl ClusterClient {
     /// A client for the nodes in `catalog`, with the credentials of `runtime`.
     pub fn new(runtime: &Runtime, catalog: watch::Receiver<Arc<CatalogView>>) -> Self {
-        let settings = granary_shard_client::Settings { attempt_timeout: CALL_TIMEOUT, ..Default::default() };
+        let settings = Settings { attempt_timeout: CALL_TIMEOUT, ..Default::default() };
         let replicas = Arc::new(ReplicaClient::new(runtime, catalog.clone(), settings, Default::default()));
         Self { runtime: runtime.clone(), replicas, sync: Arc::new(CatalogSync::new(runtime, catalog.clone())), catalog }
     }
@@ -172,7 +173,7 @@ impl ClusterClient {
         Err(Error::new(ErrorKind::Unavailable, format!("a later restore has replaced shard {shard}")))
     }
 
-    pub(crate) async fn poll(&self, node: NodeId, request: BackupPollRequest) -> Result<BackupPollResponse, Error> {
+    pub async fn poll(&self, node: NodeId, request: BackupPollRequest) -> Result<BackupPollResponse, Error> {
         Ok(within(POLL_TIMEOUT, self.service(node)?.poll(request)).await?.into_inner())
     }
 

@@ -17,7 +17,7 @@ const VALUE_BYTES_MIN: usize = 2;
 ///
 /// # Errors
 /// For values that JSON cannot hold, and if the texts need more than `bytes_left`.
-pub(super) fn to_json(array: &ArrayRef, bytes_left: &mut usize) -> Result<Texts, ArrowError> {
+pub(crate) fn to_json(array: &ArrayRef, bytes_left: &mut usize) -> Result<Texts, ArrowError> {
     // A small stream can describe a huge text, so its size is estimated before it is written.
     check_values(array, &mut { *bytes_left })?;
     let field = Arc::new(Field::new("", array.data_type().clone(), true));
@@ -64,7 +64,7 @@ fn check_values(array: &ArrayRef, bytes_left: &mut usize) -> Result<(), ArrowErr
 }
 
 /// Takes `bytes` from those that all texts of a table may have.
-pub(super) fn take(bytes_left: &mut usize, bytes: usize) -> Result<(), ArrowError> {
+pub(crate) fn take(bytes_left: &mut usize, bytes: usize) -> Result<(), ArrowError> {
     let too_long = || ArrowError::InvalidArgumentError("the texts take more bytes than a message may have".to_owned());
     *bytes_left = bytes_left.checked_sub(bytes).ok_or_else(too_long)?;
     Ok(())
