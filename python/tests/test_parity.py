@@ -47,8 +47,8 @@ def test_python_names_every_field_of_its_requests() -> None:
 
 
 def test_the_command_line_has_every_rpc() -> None:
-    commands = [file for file in ROOT.glob("crates/granary/src/cli/**/*.rs") if file.parent.name != "bench"]
-    rust = code([*commands, ROOT / "crates/granary/src/client.rs", ROOT / "crates/client/src/ingest.rs"], r"//.*")
+    commands = [file for file in ROOT.glob("crates/cli/src/commands/**/*.rs") if file.parent.name != "bench"]
+    rust = code([*commands, ROOT / "crates/cli/src/client.rs", ROOT / "crates/client/src/ingest.rs"], r"//.*")
     methods = {rpc: re.sub(r"\B([A-Z])", r"_\1", rpc).lower() for rpc in RPCS}
     used = {rpc for rpc, request in RPCS.items() if f".{methods[rpc]}(" in rust and request in rust}
     assert RPCS.keys() - used == NOT_IN_THE_COMMAND_LINE.keys()

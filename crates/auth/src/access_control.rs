@@ -24,11 +24,11 @@ use crate::audit::{self, AuditEntry};
 use crate::authorizer::Authorizer;
 use crate::browsers::{AllowedHosts, host_of, is_cross_origin};
 use crate::caller::{Caller, StoredCaller};
-use crate::resource::Resource;
 use crate::issuer::{self, Issuer};
 use crate::policy_engine::{NoPolicyEngine, PolicyEngine};
 use crate::principal::{ADMIN, CLUSTER, Credential, Principal};
 use crate::refusals::Refusals;
+use crate::resource::Resource;
 use crate::tokens::TokenVerifier;
 
 /// How long requests may still arrive over a connection that is being closed because its certificate has expired.

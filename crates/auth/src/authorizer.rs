@@ -17,9 +17,9 @@ use tokio::sync::watch;
 use crate::action::Action;
 use crate::audit::Change;
 use crate::policy_engine::{PolicyEngine, time_text};
-use crate::resource::Resource;
 use crate::principal::{CLUSTER, Credential, Principal};
 use crate::refusals::Refusals;
+use crate::resource::Resource;
 
 /// The pause before policies that could not be parsed are tried again.
 const RETRY_PAUSE: Duration = Duration::from_secs(1);

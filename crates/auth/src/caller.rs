@@ -17,9 +17,9 @@ use crate::action::Action;
 use crate::audit::{AuditEntry, Change};
 use crate::authorizer::Authorizer;
 use crate::decision::{HiddenFeatures, Verdict};
-use crate::resource::Resource;
 use crate::policy_engine::RequestContext;
 use crate::principal::{CLUSTER, Credential, METRICS_SCRAPER, Principal};
+use crate::resource::Resource;
 
 /// The name under which callers without credentials are metered.
 const ANONYMOUS: &str = "anonymous";

@@ -105,7 +105,13 @@ impl PolicyEngine for NoPolicyEngine {
         false
     }
 
-    fn forbidden_features(&self, _: &Principal, _: Action, _: &Arc<FeatureGroup>, _: RequestContext<'_>) -> HiddenFeatures {
+    fn forbidden_features(
+        &self,
+        _: &Principal,
+        _: Action,
+        _: &Arc<FeatureGroup>,
+        _: RequestContext<'_>,
+    ) -> HiddenFeatures {
         HiddenFeatures::default()
     }
 

@@ -244,7 +244,7 @@ fn defined_names() -> BTreeSet<String> {
         "src/telemetry.rs",
         "auth/src/access_control.rs",
         "auth/src/refusals.rs",
-        "roles/store_health.rs",
+        "offline/store_health.rs",
         "traces/exporter.rs",
         "traces/slow_log.rs",
     ];

@@ -32,7 +32,9 @@ impl PartialDecision {
     fn complete(&self, context: RequestContext<'_>) -> Verdict {
         match self.remaining.as_deref() {
             None => self.verdict.clone(),
-            Some((policies, entities)) => evaluate(policies, entities, entities::context(context)).max(self.verdict.clone()),
+            Some((policies, entities)) => {
+                evaluate(policies, entities, entities::context(context)).max(self.verdict.clone())
+            }
         }
     }
 }

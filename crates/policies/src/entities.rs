@@ -19,27 +19,27 @@ pub(crate) fn parent_of(resource: Resource<'_>) -> Option<EntityUid> {
     if let Resource::Feature(group, _) = resource { Some(uid("FeatureGroup", &group.name)) } else { None }
 }
 
-    /// `arn_prefix` is `arn:aws:sagemaker:<region>:<account>:`.
-    fn entity_of(resource: Resource<'_>, arn_prefix: &str) -> Entity {
-        let group_arn = |name: &str| format!("{arn_prefix}feature-group/{name}");
-        let (name, arn, mut tags): (&str, _, BTreeMap<_, _>) = match &resource {
-            Resource::Cluster => ("granary", "*".to_owned(), BTreeMap::new()),
-            Resource::Group(group) => (&group.name, group_arn(&group.name), group.tags.iter().collect()),
-            Resource::NewGroup(name, tags) => (name, group_arn(name), tags.iter().collect()),
-            Resource::Feature(group, feature) => {
-                (&feature.name, group_arn(&group.name), group.tags.iter().chain(&feature.parameters).collect())
-            }
-            Resource::Service(name) => (name, format!("{arn_prefix}feature-service/{name}"), BTreeMap::new()),
-            Resource::Connection(name) => (name, format!("{arn_prefix}connection/{name}"), BTreeMap::new()),
-            Resource::Aws(arn) => (arn.splitn(6, ':').last().unwrap_or(arn), (*arn).to_owned(), BTreeMap::new()),
-        };
-        // Otherwise a tag could pass for the second key of one that the resource does not have.
-        tags.retain(|key, _| !key.starts_with(TAG_ALIAS_PREFIX));
-        let aliases = tags.iter().map(|(key, value)| text(&case_insensitive_tag(key), value));
-        let tags: BTreeMap<_, _> = tags.iter().map(|(key, value)| text(key, value)).chain(aliases).collect();
-        Entity::new_with_tags(uid_of(resource), [text("name", name), text("arn", &arn)], parent_of(resource), tags)
-            .expect("texts can be evaluated")
-    }
+/// `arn_prefix` is `arn:aws:sagemaker:<region>:<account>:`.
+fn entity_of(resource: Resource<'_>, arn_prefix: &str) -> Entity {
+    let group_arn = |name: &str| format!("{arn_prefix}feature-group/{name}");
+    let (name, arn, mut tags): (&str, _, BTreeMap<_, _>) = match &resource {
+        Resource::Cluster => ("granary", "*".to_owned(), BTreeMap::new()),
+        Resource::Group(group) => (&group.name, group_arn(&group.name), group.tags.iter().collect()),
+        Resource::NewGroup(name, tags) => (name, group_arn(name), tags.iter().collect()),
+        Resource::Feature(group, feature) => {
+            (&feature.name, group_arn(&group.name), group.tags.iter().chain(&feature.parameters).collect())
+        }
+        Resource::Service(name) => (name, format!("{arn_prefix}feature-service/{name}"), BTreeMap::new()),
+        Resource::Connection(name) => (name, format!("{arn_prefix}connection/{name}"), BTreeMap::new()),
+        Resource::Aws(arn) => (arn.splitn(6, ':').last().unwrap_or(arn), (*arn).to_owned(), BTreeMap::new()),
+    };
+    // Otherwise a tag could pass for the second key of one that the resource does not have.
+    tags.retain(|key, _| !key.starts_with(TAG_ALIAS_PREFIX));
+    let aliases = tags.iter().map(|(key, value)| text(&case_insensitive_tag(key), value));
+    let tags: BTreeMap<_, _> = tags.iter().map(|(key, value)| text(key, value)).chain(aliases).collect();
+    Entity::new_with_tags(uid_of(resource), [text("name", name), text("arn", &arn)], parent_of(resource), tags)
+        .expect("texts can be evaluated")
+}
 
 /// A principal, an action and a resource, with everything that a policy can read about them.
 #[derive(Debug)]

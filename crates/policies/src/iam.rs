@@ -15,7 +15,7 @@ use std::collections::BTreeSet;
 use std::fmt::Display;
 
 use cedar_policy::Effect;
-use granary_auth::{Principal};
+use granary_auth::Principal;
 use granary_types::Error;
 
 use self::actions::Actions;

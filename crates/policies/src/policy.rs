@@ -6,7 +6,7 @@ use cedar_policy::{
     ActionConstraint, Effect, EntityUid, Policy, PolicyId, PolicySet, PrincipalConstraint, ResourceConstraint, Schema,
     ValidationMode, Validator,
 };
-use granary_auth::{Action, schema_text, Principal};
+use granary_auth::{Action, Principal, schema_text};
 use granary_catalog::{CatalogView, POLICY_BYTES_MAX};
 use granary_types::{Error, ErrorKind};
 use miette::Diagnostic;

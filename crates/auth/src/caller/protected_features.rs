@@ -7,9 +7,9 @@ use granary_types::{Error, FeatureGroup, FeatureOrdinal};
 use super::{Caller, Decision};
 use crate::action::Action;
 use crate::decision::{HiddenFeatures, Verdict};
-use crate::resource::Resource;
 use crate::policy_engine::RequestContext;
 use crate::principal::METRICS_SCRAPER;
+use crate::resource::Resource;
 
 /// The protected features of a group, for one caller. They do not depend on the caller's permissions on the group.
 #[derive(Debug)]

@@ -7,7 +7,7 @@
 use std::collections::BTreeSet;
 
 use cedar_policy::Effect;
-use granary_auth::{Action};
+use granary_auth::Action;
 
 use super::expression::{LINE_LEN_MAX, quote};
 use super::{Patterns, Report, matches_pattern};

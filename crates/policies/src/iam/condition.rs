@@ -6,7 +6,7 @@
 use std::net::IpAddr;
 
 use chrono::{DateTime, Datelike, SecondsFormat};
-use granary_auth::{Action};
+use granary_auth::Action;
 
 use super::Report;
 use super::expression::{Clause, any_of, any_of_as_operand, equals, join, like, quote, refuse_variable};

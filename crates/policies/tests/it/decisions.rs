@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use cedar_policy::{Authorizer, Context, Decision, Entities, PolicySet, Request, Schema};
 use granary_auth::{AccessControl, Action, Caller, Principal, Resource, Settings, schema_text};
-use granary_policies::{CedarEngine, policy};
 use granary_catalog::{CatalogView, Policies};
+use granary_policies::{CedarEngine, policy};
 use granary_proto::convert::feature_group_from_wire;
 use granary_proto::v1;
 use granary_runtime::Runtime;
@@ -37,7 +37,10 @@ fn policies(text: &str) -> Policies {
 }
 
 fn with_cedar() -> AccessControl {
-    AccessControl::new(&Runtime::system(), Settings { policy_engine: Arc::new(CedarEngine::default()), ..Settings::default() })
+    AccessControl::new(
+        &Runtime::system(),
+        Settings { policy_engine: Arc::new(CedarEngine::default()), ..Settings::default() },
+    )
 }
 
 fn with_policy(text: &str) -> AccessControl {
