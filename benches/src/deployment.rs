@@ -6,7 +6,7 @@ use anyhow::Context;
 use tokio::process::Command;
 
 use crate::http;
-use crate::options::SystemOptions;
+use crate::options::{HAS_OFFLINE_STORE, SystemOptions};
 use crate::process::{Process, free_ports};
 
 /// The number of shards that the Helm chart installs.
@@ -20,7 +20,8 @@ pub(crate) fn default_shards() -> u32 {
 pub(crate) struct Deployment {
     pub(crate) processes: Vec<Process>,
     pub(crate) routers: Vec<String>,
-    pub(crate) query: String,
+    /// `None` for the online server.
+    pub(crate) query: Option<String>,
 }
 
 /// How to start the processes of one cluster.
@@ -40,7 +41,11 @@ impl Launcher<'_> {
         // The process prints its address once every shard has a leader.
         let address = |line: &str| Some(line.split_once("http://")?.1.split_whitespace().next()?.to_owned());
         let address = process.wait_for_line(address).await?;
-        Ok(Deployment { processes: vec![process], routers: vec![address.clone()], query: address })
+        Ok(Deployment {
+            processes: vec![process],
+            routers: vec![address.clone()],
+            query: HAS_OFFLINE_STORE.then_some(address),
+        })
     }
 
     /// Starts three nodes, two routers, a compactor and the query service, each in its own process.
@@ -62,13 +67,15 @@ impl Launcher<'_> {
         for router in routers {
             start(&["router", "--listen", router], router)?;
         }
-        start(&["compactor", "--object-store", &store, "--metrics", &probes[3]], &probes[3])?;
-        start(&["query", "--listen", query, "--object-store", &store, "--metrics", &probes[4]], &probes[4])?;
+        if HAS_OFFLINE_STORE {
+            start(&["compactor", "--object-store", &store, "--metrics", &probes[3]], &probes[3])?;
+            start(&["query", "--listen", query, "--object-store", &store, "--metrics", &probes[4]], &probes[4])?;
+        }
         for (process, probe) in &mut started {
             process.wait_until_ready(async || http::check_ready(probe).await).await?;
         }
         let processes = started.into_iter().map(|(process, _)| process).collect();
-        Ok(Deployment { processes, routers: routers.to_vec(), query: query.clone() })
+        Ok(Deployment { processes, routers: routers.to_vec(), query: HAS_OFFLINE_STORE.then(|| query.clone()) })
     }
 
     fn start(&self, role: &str, arguments: &[&str]) -> anyhow::Result<Process> {

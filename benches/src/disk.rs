@@ -1,5 +1,8 @@
 //! Measures what the disk and the processor can do without a server: syncs, a bare Raft log, and a Parquet writer.
 
+#[cfg(feature = "offline")]
+pub(crate) mod parquet_writer;
+
 use std::fs::File;
 use std::io::Write as _;
 use std::path::Path;
@@ -7,12 +10,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::Context;
-use arrow::array::{ArrayRef, Float64Array, Int64Array, RecordBatch, StringArray};
 use granary_loadgen::Histogram;
 use parking_lot::Mutex;
-use parquet::arrow::ArrowWriter;
-use parquet::basic::{Compression, ZstdLevel};
-use parquet::file::properties::WriterProperties;
 use raft_log::api::raft_log_writer::RaftLogWriter;
 use raft_log::{Config, RaftLog, chunked_wal};
 use tokio::sync::oneshot;
@@ -29,6 +28,7 @@ pub(crate) enum Op {
     /// Append a batch of records to several Raft logs at once and wait until all are synced.
     RaftLog { logs: usize, records: u64 },
     /// Write rows as Parquet to memory.
+    #[cfg(feature = "offline")]
     Parquet,
 }
 
@@ -39,7 +39,8 @@ impl Op {
         let path = directory.path().to_owned();
         match self {
             Self::Sync => tokio::task::spawn_blocking(move || syncs(&path, load.duration)).await?,
-            Self::Parquet => tokio::task::spawn_blocking(move || parquet_batches(load.duration)).await?,
+            #[cfg(feature = "offline")]
+            Self::Parquet => tokio::task::spawn_blocking(move || parquet_writer::measure(load.duration)).await?,
             Self::RaftLog { logs, records } => raft_logs(&path, logs, records, load).await,
         }
     }
@@ -62,36 +63,6 @@ fn syncs(directory: &Path, duration: Duration) -> anyhow::Result<Measurement> {
     repeat(duration, || {
         file.write_all(&[7; 4_096])?;
         Ok(file.sync_data()?)
-    })
-}
-
-/// The number of rows in each call of [`Op::Parquet`].
-pub(crate) const PARQUET_ROWS: u64 = 10_000;
-
-fn parquet_batches(duration: Duration) -> anyhow::Result<Measurement> {
-    let rows: Vec<Vec<data::Value>> = (0..PARQUET_ROWS).map(|key| data::values(key, 0).collect()).collect();
-    let column = |index: usize| -> ArrayRef {
-        let values = rows.iter().map(|row| &row[index]);
-        match &rows[0][index] {
-            data::Value::Fraction(_) => Arc::new(Float64Array::from_iter(values.map(|value| match value {
-                data::Value::Fraction(value) => Some(*value),
-                _ => None,
-            }))),
-            data::Value::Integer(_) => Arc::new(Int64Array::from_iter(values.map(|value| match value {
-                data::Value::Integer(value) => Some(*value),
-                _ => None,
-            }))),
-            data::Value::Text(_) => Arc::new(StringArray::from_iter_values(values.map(data::Value::to_string))),
-        }
-    };
-    let columns = data::NAMES.iter().enumerate().map(|(index, name)| (name, column(index)));
-    let batch = RecordBatch::try_from_iter(columns)?;
-    let properties = WriterProperties::builder().set_compression(Compression::ZSTD(ZstdLevel::try_new(1)?)).build();
-    repeat(duration, || {
-        let mut writer = ArrowWriter::try_new(Vec::new(), batch.schema(), Some(properties.clone()))?;
-        writer.write(&batch)?;
-        writer.into_inner()?;
-        Ok(())
     })
 }
 

@@ -22,7 +22,7 @@ use crate::deployment::{Deployment, Launcher, default_shards};
 use crate::direct_client;
 use crate::http::{self, RestCall};
 use crate::open_loop;
-use crate::options::{Load, SystemOptions};
+use crate::options::{HAS_OFFLINE_STORE, Load, SystemOptions};
 use crate::process::Process;
 use crate::requests::{Client, Puts, batch_get_record, check, get_features, get_record, write, write_columns};
 
@@ -138,6 +138,7 @@ pub(crate) enum Op {
         records: u64,
     },
     /// The time until all events of previous batch writes are in committed Parquet files.
+    #[cfg_attr(not(feature = "offline"), expect(dead_code, reason = "the online server has no row for it"))]
     IntoParquet,
     /// Reads by the direct client: single records or columns.
     Direct {
@@ -164,7 +165,7 @@ pub(crate) enum Op {
 pub(crate) struct Granary {
     deployment: Deployment,
     channels: Channels,
-    query: Channel,
+    query: Option<Channel>,
     keys: u64,
     puts: Puts,
     directory: PathBuf,
@@ -184,7 +185,10 @@ impl Granary {
             _ => launcher.one_process().await?,
         };
         let channels = Channels::connect_all(&deployment.routers, options.connections).await?;
-        let query = Channels::connect(format!("http://{}", deployment.query), 1).await?.first();
+        let query = match &deployment.query {
+            Some(address) => Some(Channels::connect(format!("http://{address}"), 1).await?.first()),
+            None => None,
+        };
         let keys = if cluster == Cluster::Large { options.large } else { options.keys };
         let second = SystemTime::UNIX_EPOCH.elapsed()?.as_secs();
         let puts = Puts::new(keys, second);
@@ -253,8 +257,11 @@ impl Granary {
     }
 
     async fn wait_for_offline(&self, timeout_ms: u32) -> anyhow::Result<v1::WaitForOfflineResponse> {
+        let Some(query) = self.query.clone() else {
+            return Ok(v1::WaitForOfflineResponse { caught_up: true, ..Default::default() });
+        };
         let request = v1::WaitForOfflineRequest { feature_group: String::new(), timeout_ms, reads: String::new() };
-        Ok(QueryClient::new(self.query.clone()).wait_for_offline(request).await?.into_inner())
+        Ok(QueryClient::new(query).wait_for_offline(request).await?.into_inner())
     }
 
     /// Returns the encoded sizes of a read or a batch write.
@@ -414,7 +421,8 @@ impl Granary {
 
 /// The binary in the directory of this program.
 pub(crate) fn default_program() -> anyhow::Result<PathBuf> {
-    let program = std::env::current_exe().context("find this program")?.with_file_name("granary");
+    let name = if HAS_OFFLINE_STORE { "granary" } else { "granary-server" };
+    let program = std::env::current_exe().context("find this program")?.with_file_name(name);
     ensure!(program.is_file(), "{} does not exist: build it, or use --granary", program.display());
     Ok(program)
 }

@@ -4,7 +4,7 @@
 //! Every row of [`rows`] is measured in each of several rounds, so that changes in the machine's speed affect all rows
 //! alike. Ratios compare values of the same round ([`bars`]). The client and the servers share the machine, so ratios
 //! and CPU times are more meaningful than absolute values. `benches/run` builds and starts this program, and
-//! `docs/internals/performance.md` contains results.
+//! `docs/performance.md` contains results.
 
 mod bars;
 mod channels;
@@ -169,6 +169,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let program =
         arguments.granary.clone().map_or_else(granary::default_program, |path| Ok(std::path::absolute(path)?))?;
     if arguments.windows {
+        ensure!(options::HAS_OFFLINE_STORE, "--windows needs the full build: leave out --online");
         let (directory, duration) = (arguments.temporary_directory()?, Duration::from_secs(arguments.seconds));
         let options = arguments.system_options(directory.path());
         return print(&windows::run(&options, &program, arguments.rounds, duration).await?);

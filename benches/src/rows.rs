@@ -176,8 +176,10 @@ pub(crate) const ROWS: &[Row] = &[
     row("granary: put 100 by column", PUT_COLUMNS, 8, 100),
     row("direct client: put 100", DIRECT_PUT_100, 8, 100),
     row("direct client: put 100 by column", DIRECT_PUT_COLUMNS, 8, 100),
+    #[cfg(feature = "offline")]
     row("granary: into Parquet, the compactor's wait included", Op::Granary(Main, granary::Op::IntoParquet), 1, 1),
-    row("disk: bare Parquet writer", Op::Disk(disk::Op::Parquet), 1, disk::PARQUET_ROWS),
+    #[cfg(feature = "offline")]
+    row("disk: bare Parquet writer", Op::Disk(disk::Op::Parquet), 1, disk::parquet_writer::ROWS),
     //
     // Comparisons between clusters of Granary, which run after the other systems have stopped.
     row("3 shards: get 100 x 50 by column", GET_3_SHARDS, 16, 100),

@@ -6,13 +6,15 @@
 use std::collections::HashSet;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Float64Array, RecordBatch};
-use arrow::buffer::Buffer;
-use arrow::compute::{CastOptions, cast_with_options, concat_batches};
-use arrow::datatypes::{DataType, Field, Float32Type, Float64Type, Int64Type, SchemaRef, TimeUnit};
-use arrow::error::ArrowError;
-use arrow::ipc::reader::StreamDecoder;
-use arrow::ipc::{Message, root_as_message};
+use arrow_array::cast::AsArray;
+use arrow_array::types::{Float32Type, Float64Type, Int64Type};
+use arrow_array::{Array, ArrayRef, BooleanArray, Float64Array, RecordBatch};
+use arrow_buffer::Buffer;
+use arrow_cast::{CastOptions, cast_with_options};
+use arrow_ipc::reader::StreamDecoder;
+use arrow_ipc::{Message, root_as_message};
+use arrow_schema::{ArrowError, DataType, Field, SchemaRef, TimeUnit};
+use arrow_select::concat::concat_batches;
 use bytes::Bytes;
 use granary_row::columns::{Blobs, PutColumn, Texts, Values};
 use granary_types::number::{FLOAT32_INEXACT_FROM, FLOAT64_INEXACT_FROM};
