@@ -13,7 +13,7 @@ use granary_types::names::check_one_case;
 use ring::rand::{SystemRandom, generate};
 use subtle::ConstantTimeEq;
 
-use crate::entities::time_text;
+use crate::policy_engine::time_text;
 use crate::principal::{CLUSTER, Credential, KeyStatus, Principal};
 
 /// The beginning of the optional last field of a line.

@@ -175,7 +175,7 @@ impl Action {
     }
 
     /// Whether only administrators have it while there are no policies.
-    pub(crate) fn is_privileged(self) -> bool {
+    pub fn is_privileged(self) -> bool {
         matches!(
             self,
             Self::ChangeCluster

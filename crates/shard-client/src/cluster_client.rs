@@ -173,6 +173,7 @@ impl ClusterClient {
         Err(Error::new(ErrorKind::Unavailable, format!("a later restore has replaced shard {shard}")))
     }
 
+    /// Asks a node what its replicas have for the backup.
     pub async fn poll(&self, node: NodeId, request: BackupPollRequest) -> Result<BackupPollResponse, Error> {
         Ok(within(POLL_TIMEOUT, self.service(node)?.poll(request)).await?.into_inner())
     }
