@@ -1,6 +1,7 @@
 """Container images of programs of this machine. Nothing is pulled."""
 
 import hashlib
+import os
 import pathlib
 import subprocess
 
@@ -13,6 +14,6 @@ def build(program):
         digest = hashlib.file_digest(file, "sha256")
     digest.update(BUILD.read_bytes())
     image = f"localhost/{pathlib.Path(program).name}:{digest.hexdigest()[:12]}"
-    if subprocess.run(["docker", "image", "inspect", image], capture_output=True).returncode != 0:
-        subprocess.run([BUILD, "--tag", image, program], check=True)
+    if subprocess.run(["podman", "image", "inspect", image], capture_output=True).returncode != 0:
+        subprocess.run([BUILD, "--tag", image, program], env=os.environ | {"DOCKER": "podman"}, check=True)
     return image

@@ -27,7 +27,7 @@ def test_installation_and_rolling_change(granary):
 def test_bad_changes_stop_at_one_node(granary):
     """First an image that does not exist, then a configuration that nodes refuse, and then a new image."""
     image = f"{granary.values['image.repository']}:{granary.values['image.tag']}"
-    subprocess.run(["docker", "tag", image, f"{image}-next"], check=True)
+    subprocess.run(["podman", "tag", image, f"{image}-next"], check=True)
     granary.cluster.script("load", f"{image}-next")
     old = granary.pod_ids("node")
     with granary.load() as load:
