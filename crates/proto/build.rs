@@ -6,6 +6,12 @@
 
 use std::path::{Path, PathBuf};
 
+use prost_build::{Service, ServiceGenerator};
+
+/// Services that tests fake in part. The methods of their server traits answer `UNIMPLEMENTED` by default, so their
+/// real servers deny `clippy::missing_trait_methods`.
+const FAKED: [&str; 4] = ["ChangeLog", "FeatureStore", "Meta", "Shard"];
+
 /// Responses of `granary.v1.FeatureStore` that the server returns as `EncodedMessage`.
 const ENCODED: [&str; 3] = ["GetRecordResponse", "BatchGetRecordResponse", "ScanRecordsResponse"];
 
@@ -113,19 +119,32 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
 
     let servers = out.join("servers");
     std::fs::create_dir_all(&servers)?;
-    let mut builder = tonic_prost_build::configure()
-        .build_client(false)
-        .codec_path("crate::codec::Codec")
+    let mut config = prost_build::Config::new();
+    config
+        .service_generator(Box::new(Servers))
         .extern_path(".granary.v1", "crate::v1")
         .extern_path(".granary.internal.v1", "crate::internal")
         .extern_path(".feast.serving", "crate::feast::serving")
         .extern_path(".feast.types", "crate::feast::types");
     for name in ENCODED {
-        builder =
-            builder.extern_path(format!(".granary.v1.{name}"), format!("crate::EncodedMessage<crate::v1::{name}>"));
+        config.extern_path(format!(".granary.v1.{name}"), format!("crate::EncodedMessage<crate::v1::{name}>"));
     }
     for name in RAW {
-        builder = builder.extern_path(format!(".granary.v1.{name}"), format!("crate::RawMessage<crate::v1::{name}>"));
+        config.extern_path(format!(".granary.v1.{name}"), format!("crate::RawMessage<crate::v1::{name}>"));
     }
-    Ok(builder.out_dir(servers).compile_fds(descriptors)?)
+    Ok(config.out_dir(servers).compile_fds(descriptors)?)
+}
+
+/// Generates the server traits, with default methods for the services in [`FAKED`].
+struct Servers;
+
+impl ServiceGenerator for Servers {
+    fn generate(&mut self, service: Service, code: &mut String) {
+        tonic_prost_build::configure()
+            .build_client(false)
+            .codec_path("crate::codec::Codec")
+            .generate_default_stubs(FAKED.contains(&service.name.as_str()))
+            .service_generator()
+            .generate(service, code);
+    }
 }

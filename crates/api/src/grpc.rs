@@ -14,11 +14,10 @@ pub(crate) mod sources;
 mod writes;
 
 use std::future::Future;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::{Stream, stream};
+use futures::stream;
 use granary_auth::{Action, Caller, Resource};
 use granary_proto::convert::{feature_group_to_wire, outcome_code, status_of};
 use granary_proto::v1::feature_store_server::FeatureStore;
@@ -26,6 +25,7 @@ use granary_proto::{EncodedMessage, RawMessage, v1};
 use granary_router::{GetCommand, GuardedRouter, ListCommand, ListResponse, Router};
 use granary_runtime::trace::{self, Origin};
 use granary_types::{Error, Feature, SchemaVersion};
+use tonic::codegen::BoxStream;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -167,6 +167,7 @@ impl PageRequest<'_> {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 #[tonic::async_trait]
 impl FeatureStore for FeatureStoreService {
     async fn create_feature_group(
@@ -432,12 +433,10 @@ impl FeatureStore for FeatureStoreService {
         self.run("PutRecords", self.router.runtime().background().run(writing)).await
     }
 
-    type IngestStream = Pin<Box<dyn Stream<Item = Result<v1::IngestResponse, Status>> + Send>>;
-
     async fn ingest(
         &self,
         request: Request<Streaming<v1::IngestRequest>>,
-    ) -> Result<Response<Self::IngestStream>, Status> {
+    ) -> Result<Response<BoxStream<v1::IngestResponse>>, Status> {
         let router = router_for(&self.router, &request).await?;
         Ok(Response::new(Box::pin(ingest::run(&router, request.into_inner()))))
     }
@@ -469,13 +468,10 @@ impl FeatureStore for FeatureStoreService {
         self.run("ListRecords", work).await
     }
 
-    type ScanRecordsStream =
-        Pin<Box<dyn Stream<Item = Result<EncodedMessage<v1::ScanRecordsResponse>, Status>> + Send>>;
-
     async fn scan_records(
         &self,
         request: Request<v1::ScanRecordsRequest>,
-    ) -> Result<Response<Self::ScanRecordsStream>, Status> {
+    ) -> Result<Response<BoxStream<EncodedMessage<v1::ScanRecordsResponse>>>, Status> {
         let router = router_for(&self.router, &request).await?;
         let first = messages::parse_scan(request.into_inner()).map_err(|error| status_of(&error))?;
         let scan = Scan { router, metrics: Arc::clone(&self.metrics), next: Some(first), origin: Origin::current() };

@@ -1,13 +1,11 @@
 //! Three fake nodes: a real catalog, a hash map as the store, and a script of faults.
 
 use std::collections::{HashMap, HashSet, VecDeque};
-use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::Stream;
 use granary_api::{Api, Authenticated, PublicServer};
 use granary_auth::AccessControl;
 use granary_catalog::{CatalogState, CatalogView};
@@ -389,20 +387,6 @@ impl Node {
 
 #[tonic::async_trait]
 impl Shard for Node {
-    async fn load(
-        &self,
-        _: Request<internal::ShardLoadRequest>,
-    ) -> Result<Response<internal::ShardLoadResponse>, Status> {
-        Err(Status::unimplemented("only jobs load"))
-    }
-
-    async fn change_source(
-        &self,
-        _: Request<internal::ShardSourceRequest>,
-    ) -> Result<Response<internal::ShardSourceResponse>, Status> {
-        Err(Status::unimplemented("only consumers change sources"))
-    }
-
     async fn write(
         &self,
         request: Request<internal::ShardWriteRequest>,
@@ -481,19 +465,10 @@ impl Shard for Node {
         let result = shard_list_response::Result::Listed(listed);
         Ok(Response::new(internal::ShardListResponse { result: Some(result) }))
     }
-
-    async fn read_index(
-        &self,
-        _: Request<internal::ReadIndexRequest>,
-    ) -> Result<Response<internal::ReadIndexResponse>, Status> {
-        Err(Status::unimplemented("not asked by routers"))
-    }
 }
 
 #[tonic::async_trait]
 impl Meta for Node {
-    type WatchCatalogStream = Pin<Box<dyn Stream<Item = Result<internal::Catalog, Status>> + Send>>;
-
     async fn propose(
         &self,
         request: Request<internal::ProposeRequest>,
@@ -507,31 +482,12 @@ impl Meta for Node {
         Ok(Response::new(internal::ProposeResponse { reply: Some(reply) }))
     }
 
-    async fn watch_catalog(
-        &self,
-        _: Request<internal::WatchCatalogRequest>,
-    ) -> Result<Response<Self::WatchCatalogStream>, Status> {
-        Err(Status::unimplemented("the test hands out the catalog"))
-    }
-
     async fn read_catalog_version(
         &self,
         _: Request<internal::ReadCatalogVersionRequest>,
     ) -> Result<Response<internal::ReadCatalogVersionResponse>, Status> {
         let version = self.shared.catalog.lock().expect("no panic").version();
         Ok(Response::new(internal::ReadCatalogVersionResponse { version }))
-    }
-
-    async fn hello(&self, _: Request<internal::HelloRequest>) -> Result<Response<internal::HelloResponse>, Status> {
-        Err(Status::unimplemented("not asked by routers"))
-    }
-
-    async fn assign(&self, _: Request<internal::AssignRequest>) -> Result<Response<internal::AssignResponse>, Status> {
-        Err(Status::unimplemented("not asked by routers"))
-    }
-
-    async fn status(&self, _: Request<internal::StatusRequest>) -> Result<Response<internal::StatusResponse>, Status> {
-        Err(Status::unimplemented("not asked by routers"))
     }
 }
 

@@ -1,7 +1,6 @@
 //! Tests of the catalog client against a small server that sends what the test wants.
 
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -10,16 +9,16 @@ use granary_catalog::{CatalogState, CatalogView};
 use granary_proto::convert::cluster_to_wire;
 use granary_proto::internal::meta_server::{Meta, MetaServer};
 use granary_proto::internal::{
-    AssignRequest, AssignResponse, Catalog, HelloRequest, HelloResponse, Node, ProposeRequest, ProposeResponse,
-    ReadCatalogVersionRequest, ReadCatalogVersionResponse, StatusRequest, StatusResponse, WatchCatalogRequest,
+    Catalog, Node, ReadCatalogVersionRequest, ReadCatalogVersionResponse, WatchCatalogRequest,
 };
 use granary_runtime::{Runtime, TaskKind};
 use granary_types::{ClusterId, ErrorKind};
 use tokio::net::{TcpListener, TcpSocket};
 use tokio::sync::{mpsc, watch};
 use tokio::task::JoinHandle;
+use tokio_stream::StreamExt;
 use tokio_stream::wrappers::{TcpListenerStream, WatchStream};
-use tokio_stream::{Stream, StreamExt};
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
 use crate::commands::CLUSTER;
@@ -35,19 +34,13 @@ struct Scripted {
 
 #[tonic::async_trait]
 impl Meta for Scripted {
-    type WatchCatalogStream = Pin<Box<dyn Stream<Item = Result<Catalog, Status>> + Send>>;
-
     async fn watch_catalog(
         &self,
         request: Request<WatchCatalogRequest>,
-    ) -> Result<Response<Self::WatchCatalogStream>, Status> {
+    ) -> Result<Response<BoxStream<Catalog>>, Status> {
         // The test may not be listening for requests.
         let _ = self.asked.send(request.into_inner().after_version);
         Ok(Response::new(Box::pin(WatchStream::new(self.catalog.clone()).map(Ok))))
-    }
-
-    async fn propose(&self, _: Request<ProposeRequest>) -> Result<Response<ProposeResponse>, Status> {
-        Err(Status::unimplemented("propose"))
     }
 
     async fn read_catalog_version(
@@ -55,18 +48,6 @@ impl Meta for Scripted {
         _: Request<ReadCatalogVersionRequest>,
     ) -> Result<Response<ReadCatalogVersionResponse>, Status> {
         Ok(Response::new(ReadCatalogVersionResponse { version: self.catalog.borrow().version }))
-    }
-
-    async fn hello(&self, _: Request<HelloRequest>) -> Result<Response<HelloResponse>, Status> {
-        Err(Status::unimplemented("hello"))
-    }
-
-    async fn assign(&self, _: Request<AssignRequest>) -> Result<Response<AssignResponse>, Status> {
-        Err(Status::unimplemented("assign"))
-    }
-
-    async fn status(&self, _: Request<StatusRequest>) -> Result<Response<StatusResponse>, Status> {
-        Err(Status::unimplemented("status"))
     }
 }
 

@@ -476,13 +476,6 @@ impl ChangeLog for FakeNode {
         }))
     }
 
-    async fn read_events(
-        &self,
-        _: Request<granary_proto::internal::ReadEventsRequest>,
-    ) -> Result<Response<granary_proto::internal::ReadEventsResponse>, Status> {
-        Err(Status::unimplemented("only subscriptions read events"))
-    }
-
     async fn acknowledge(&self, request: Request<AcknowledgeRequest>) -> Result<Response<AcknowledgeResponse>, Status> {
         self.hang_if_requested().await;
         let request = request.into_inner();

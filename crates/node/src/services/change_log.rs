@@ -26,6 +26,7 @@ pub struct ChangeLogService {
     pub(crate) replicas: Arc<Replicas>,
 }
 
+#[deny(clippy::missing_trait_methods)]
 #[tonic::async_trait]
 impl ChangeLog for ChangeLogService {
     async fn read_segments(

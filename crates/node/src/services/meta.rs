@@ -19,8 +19,9 @@ use parking_lot::Mutex;
 use prost::Message;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
+use tokio_stream::StreamExt;
 use tokio_stream::wrappers::WatchStream;
-use tokio_stream::{Stream, StreamExt};
+use tonic::codegen::BoxStream;
 use tonic::{Request, Response, Status};
 
 use super::authorization::is_from_user;
@@ -161,10 +162,9 @@ impl MetaService {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 #[tonic::async_trait]
 impl Meta for MetaService {
-    type WatchCatalogStream = std::pin::Pin<Box<dyn Stream<Item = Result<internal::Catalog, Status>> + Send>>;
-
     async fn propose(
         &self,
         request: Request<internal::ProposeRequest>,
@@ -221,7 +221,7 @@ impl Meta for MetaService {
     async fn watch_catalog(
         &self,
         request: Request<internal::WatchCatalogRequest>,
-    ) -> Result<Response<Self::WatchCatalogStream>, Status> {
+    ) -> Result<Response<BoxStream<internal::Catalog>>, Status> {
         // A stream would outlast the permission of a user.
         let count = if is_from_user(&request) { 1 } else { usize::MAX };
         let caller = request.extensions().get::<Caller>().cloned();

@@ -259,6 +259,7 @@ fn level_label(level: internal::ReadLevel) -> &'static str {
     }
 }
 
+#[deny(clippy::missing_trait_methods)]
 #[tonic::async_trait]
 impl Shard for ShardService {
     async fn write(

@@ -45,38 +45,10 @@ impl ChangeLog for Service {
         };
         Ok(Response::new(response))
     }
-
-    async fn read_events(
-        &self,
-        _: Request<internal::ReadEventsRequest>,
-    ) -> Result<Response<internal::ReadEventsResponse>, Status> {
-        Err(Status::unimplemented("only subscriptions read events"))
-    }
-
-    async fn acknowledge(
-        &self,
-        _: Request<internal::AcknowledgeRequest>,
-    ) -> Result<Response<internal::AcknowledgeResponse>, Status> {
-        Err(Status::unimplemented("not used by the query service"))
-    }
 }
 
 #[tonic::async_trait]
 impl Shard for Service {
-    async fn load(
-        &self,
-        _: Request<internal::ShardLoadRequest>,
-    ) -> Result<Response<internal::ShardLoadResponse>, Status> {
-        Err(Status::unimplemented("only jobs load"))
-    }
-
-    async fn change_source(
-        &self,
-        _: Request<internal::ShardSourceRequest>,
-    ) -> Result<Response<internal::ShardSourceResponse>, Status> {
-        Err(Status::unimplemented("only consumers change sources"))
-    }
-
     async fn read(
         &self,
         request: Request<internal::ShardReadRequest>,
@@ -89,71 +61,15 @@ impl Shard for Service {
         };
         Ok(Response::new(internal::ShardReadResponse { result: Some(result) }))
     }
-
-    async fn read_shards(
-        &self,
-        _: Request<internal::ReadShardsRequest>,
-    ) -> Result<Response<internal::ReadShardsResponse>, Status> {
-        Err(Status::unimplemented("not used by the query service"))
-    }
-
-    async fn write(
-        &self,
-        _: Request<internal::ShardWriteRequest>,
-    ) -> Result<Response<internal::ShardWriteResponse>, Status> {
-        Err(Status::unimplemented("not used by the query service"))
-    }
-
-    async fn list(
-        &self,
-        _: Request<internal::ShardListRequest>,
-    ) -> Result<Response<internal::ShardListResponse>, Status> {
-        Err(Status::unimplemented("not asked for"))
-    }
-
-    async fn read_index(
-        &self,
-        _: Request<internal::ReadIndexRequest>,
-    ) -> Result<Response<internal::ReadIndexResponse>, Status> {
-        Err(Status::unimplemented("not asked for"))
-    }
 }
 
 #[tonic::async_trait]
 impl Meta for Service {
-    type WatchCatalogStream = tokio_stream::Empty<Result<internal::Catalog, Status>>;
-
     async fn read_catalog_version(
         &self,
         _: Request<internal::ReadCatalogVersionRequest>,
     ) -> Result<Response<internal::ReadCatalogVersionResponse>, Status> {
         Ok(Response::new(internal::ReadCatalogVersionResponse { version: 1 }))
-    }
-
-    async fn propose(
-        &self,
-        _: Request<internal::ProposeRequest>,
-    ) -> Result<Response<internal::ProposeResponse>, Status> {
-        Err(Status::unimplemented("not used by the query service"))
-    }
-
-    async fn watch_catalog(
-        &self,
-        _: Request<internal::WatchCatalogRequest>,
-    ) -> Result<Response<Self::WatchCatalogStream>, Status> {
-        Err(Status::unimplemented("the fixture has the catalog"))
-    }
-
-    async fn hello(&self, _: Request<internal::HelloRequest>) -> Result<Response<internal::HelloResponse>, Status> {
-        Err(Status::unimplemented("not used by the query service"))
-    }
-
-    async fn assign(&self, _: Request<internal::AssignRequest>) -> Result<Response<internal::AssignResponse>, Status> {
-        Err(Status::unimplemented("not used by the query service"))
-    }
-
-    async fn status(&self, _: Request<internal::StatusRequest>) -> Result<Response<internal::StatusResponse>, Status> {
-        Err(Status::unimplemented("not used by the query service"))
     }
 }
 
