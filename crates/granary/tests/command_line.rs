@@ -4,10 +4,9 @@
 
 use std::io::{Read, Write};
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::process::{Command, Output, Stdio};
 
-use futures::{Stream, TryStreamExt};
+use futures::TryStreamExt;
 use granary_proto::convert::{kind_code, kind_of_code, status_of};
 use granary_proto::v1::feature_store_server::{FeatureStore, FeatureStoreServer};
 use granary_proto::v1::*;
@@ -15,6 +14,7 @@ use granary_proto::{EncodedMessage, RawMessage};
 use granary_types::{Error, ErrorKind};
 use tokio::net::TcpListener;
 use tokio::sync::oneshot;
+use tonic::codegen::BoxStream;
 use tonic::transport::server::TcpIncoming;
 use tonic::{Request, Response, Status, Streaming};
 
@@ -72,55 +72,6 @@ impl FeatureStore for Stub {
         respond(&request.into_inner().name, DeleteFeatureGroupResponse {})
     }
 
-    async fn update_feature_group(
-        &self,
-        _: Request<UpdateFeatureGroupRequest>,
-    ) -> Result<Response<FeatureGroup>, Status> {
-        Err(Status::unimplemented(""))
-    }
-
-    async fn update_feature_metadata(
-        &self,
-        _: Request<UpdateFeatureMetadataRequest>,
-    ) -> Result<Response<FeatureGroup>, Status> {
-        Err(Status::unimplemented(""))
-    }
-
-    async fn define(&self, _: Request<DefineRequest>) -> Result<Response<DefineResponse>, Status> {
-        Err(Status::unimplemented(""))
-    }
-    async fn plan_definitions(&self, _: Request<DefinitionsRequest>) -> Result<Response<DefinitionPlan>, Status> {
-        Err(Status::unimplemented(""))
-    }
-    async fn apply_definitions(&self, _: Request<DefinitionsRequest>) -> Result<Response<DefinitionPlan>, Status> {
-        Err(Status::unimplemented(""))
-    }
-    async fn export_definitions(
-        &self,
-        _: Request<ExportDefinitionsRequest>,
-    ) -> Result<Response<ExportDefinitionsResponse>, Status> {
-        Err(Status::unimplemented(""))
-    }
-
-    async fn get_feature_view_status(
-        &self,
-        _: Request<GetFeatureViewStatusRequest>,
-    ) -> Result<Response<FeatureViewStatus>, Status> {
-        Err(Status::unimplemented(""))
-    }
-
-    async fn wait_for_views(&self, _: Request<WaitForViewsRequest>) -> Result<Response<WaitForViewsResponse>, Status> {
-        Err(Status::unimplemented(""))
-    }
-
-    async fn update_tags(&self, _: Request<UpdateTagsRequest>) -> Result<Response<FeatureGroup>, Status> {
-        Err(Status::unimplemented(""))
-    }
-
-    async fn search(&self, _: Request<SearchRequest>) -> Result<Response<SearchResponse>, Status> {
-        Err(Status::unimplemented(""))
-    }
-
     async fn create_feature_service(
         &self,
         request: Request<CreateFeatureServiceRequest>,
@@ -147,10 +98,6 @@ impl FeatureStore for Stub {
         _: Request<ListFeatureServicesRequest>,
     ) -> Result<Response<ListFeatureServicesResponse>, Status> {
         Ok(Response::new(ListFeatureServicesResponse::default()))
-    }
-
-    async fn set_serving_log(&self, _: Request<SetServingLogRequest>) -> Result<Response<FeatureService>, Status> {
-        Err(Status::unimplemented(""))
     }
 
     async fn delete_feature_service(
@@ -185,10 +132,6 @@ impl FeatureStore for Stub {
         respond(&request.feature_group, GetRecordResponse { found, record, ..GetRecordResponse::default() }.into())
     }
 
-    async fn get_features(&self, _: Request<GetFeaturesRequest>) -> Result<Response<GetFeaturesResponse>, Status> {
-        Err(Status::unimplemented(""))
-    }
-
     async fn batch_get_record(
         &self,
         request: Request<BatchGetRecordRequest>,
@@ -217,10 +160,11 @@ impl FeatureStore for Stub {
         Ok(Response::new(BatchWriteRecordResponse::default()))
     }
 
-    type IngestStream = Pin<Box<dyn Stream<Item = Result<IngestResponse, Status>> + Send>>;
-
     /// Accepts all items, except for feature groups with the name of an error kind.
-    async fn ingest(&self, request: Request<Streaming<IngestRequest>>) -> Result<Response<Self::IngestStream>, Status> {
+    async fn ingest(
+        &self,
+        request: Request<Streaming<IngestRequest>>,
+    ) -> Result<Response<BoxStream<IngestResponse>>, Status> {
         let answers = request.into_inner().map_ok(|request| {
             let mut response = IngestResponse::default();
             for IngestItem { number, write } in request.items {
@@ -236,20 +180,6 @@ impl FeatureStore for Stub {
             response
         });
         Ok(Response::new(Box::pin(answers)))
-    }
-
-    async fn update_record(&self, _: Request<UpdateRecordRequest>) -> Result<Response<WriteResponse>, Status> {
-        Err(Status::unimplemented(""))
-    }
-
-    async fn list_records(&self, _: Request<ListRecordsRequest>) -> Result<Response<ListRecordsResponse>, Status> {
-        Err(Status::unimplemented(""))
-    }
-
-    type ScanRecordsStream = futures::stream::Empty<Result<EncodedMessage<ScanRecordsResponse>, Status>>;
-
-    async fn scan_records(&self, _: Request<ScanRecordsRequest>) -> Result<Response<Self::ScanRecordsStream>, Status> {
-        Err(Status::unimplemented(""))
     }
 }
 
