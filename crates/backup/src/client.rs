@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
-use granary_catalog::{BACKUP_VERSION, CatalogSync, CatalogView};
+use granary_catalog::{CatalogSync, CatalogView};
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::convert::{kind_of_code, stream_to_wire};
 use granary_proto::internal::backup_client::BackupClient;
@@ -127,9 +127,7 @@ impl ClusterClient {
     /// # Errors
     /// That of a shard which has failed, after all others were called.
     pub async fn set_read_only(&self, streams: Vec<StreamId>, value: bool) -> Result<(), Error> {
-        if self.catalog().membership().cluster_version < BACKUP_VERSION {
-            return Err(Error::new(ErrorKind::Unavailable, "not all nodes can refuse writes yet: finish the upgrade"));
-        }
+        self.catalog().membership().check_formed("read-only shards")?;
         let calls = stream::iter(streams).map(|stream| self.call_leader(stream, Call::SetReadOnly(value)));
         calls.buffer_unordered(SHARDS_IN_FLIGHT).collect::<Vec<_>>().await.into_iter().try_for_each(|it| it.map(drop))
     }

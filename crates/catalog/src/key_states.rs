@@ -7,9 +7,6 @@ use std::collections::BTreeMap;
 use granary_proto::internal::KeyTime;
 use granary_types::{Error, ErrorKind};
 
-/// The first cluster version whose catalog has the states of access keys.
-pub const KEY_STATES_VERSION: u32 = 9;
-
 /// The most revocations, the most expiries, and the most last uses.
 const COUNT_MAX: usize = 10_000;
 

@@ -34,11 +34,8 @@ pub mod watch;
 use granary_types::ErrorKind;
 
 pub use entries::{NodeEntry, ReplicaEntry, ShardEntry};
-pub use key_states::{KEY_STATES_VERSION, KeyStates};
-pub use membership::{
-    BACKUP_VERSION, BULK_LOADS_VERSION, CLUSTER_VERSION, COMPUTED_FEATURES_VERSION, ENCRYPTION_VERSION,
-    MONITORING_VERSION, Membership, QUOTAS_VERSION, REVERTS_VERSION, RaftGroup, ReplicaMove, SOURCES_VERSION,
-};
+pub use key_states::KeyStates;
+pub use membership::{CLUSTER_VERSION, Membership, RaftGroup, ReplicaMove};
 pub use offline::{OfflineDefaults, resolve_offline};
 pub use policies::{POLICY_BYTES_MAX, Policies};
 pub use propose::propose;

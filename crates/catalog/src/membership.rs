@@ -7,30 +7,11 @@ use granary_types::{NodeId, ReplicaId, ShardId};
 
 use crate::{Error, ReplicaEntry};
 
-/// The highest cluster version that this build supports. A new format or kind of log entry needs a new version, and may
-/// be written only once [`Membership::cluster_version`] has reached it.
+/// The highest cluster version that this build supports. Every change of a format, and every new kind of log entry,
+/// raises it, and may be written only once [`Membership::check_version`] allows that.
 ///
-/// A cluster has version 0 while it is being created. Version 4 is the first that any cluster of this format has had.
+/// A cluster has version 0 while it is being created. The first release has version 12.
 pub const CLUSTER_VERSION: u32 = 12;
-
-/// The first cluster version with batches of definitions and versions of views.
-pub const COMPUTED_FEATURES_VERSION: u32 = 6;
-
-/// The first cluster version that knows encrypted nodes, and whose change logs can hold the events of single groups.
-pub const ENCRYPTION_VERSION: u32 = 9;
-
-/// The first cluster version in which shards take the pieces of bulk loads, and forget dead cells.
-pub const BULK_LOADS_VERSION: u32 = 7;
-/// The first cluster version with backups, restores and read-only shards.
-pub const BACKUP_VERSION: u32 = 8;
-/// The first cluster version with quotas.
-pub const QUOTAS_VERSION: u32 = 9;
-/// The first cluster version in which the online write of a revert says which hard deletes stay.
-pub const REVERTS_VERSION: u32 = 10;
-/// The first cluster version whose catalog has baselines and serving logs.
-pub const MONITORING_VERSION: u32 = 11;
-/// The first cluster version with sources.
-pub const SOURCES_VERSION: u32 = 12;
 
 /// The changes of a cluster that are requested or in progress.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -112,6 +93,19 @@ impl RaftGroup<'_> {
 }
 
 impl Membership {
+    /// Whether all founding nodes have been up at once, which gives the cluster its first version.
+    pub fn is_formed(&self) -> bool {
+        self.cluster_version > 0
+    }
+
+    /// Refuses `subject`, a noun in the plural, until the cluster [is formed](Self::is_formed).
+    ///
+    /// # Errors
+    /// `Unavailable`.
+    pub fn check_formed(&self, subject: &str) -> Result<(), granary_types::Error> {
+        self.check_version(1, subject)
+    }
+
     /// Refuses `subject`, a noun in the plural, until the cluster version is at least `needed`.
     ///
     /// # Errors
@@ -140,7 +134,7 @@ impl Membership {
             reason: moving.reason.into(),
             promoted: moving.is_promoted,
         };
-        (self.cluster_version > 0).then(|| ClusterMembership {
+        self.is_formed().then(|| ClusterMembership {
             cluster_version: self.cluster_version,
             paused: self.is_paused,
             draining_nodes: self.draining.iter().map(|node| node.0).collect(),

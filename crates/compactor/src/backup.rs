@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use granary_backup::{Archiver, ClusterClient, Coverage, Metrics, Repository, Settings, check_has_key};
-use granary_catalog::{BACKUP_VERSION, CatalogView, bypasses_kms_key};
+use granary_catalog::{CatalogView, bypasses_kms_key};
 use granary_offline_store::Warehouse;
 use granary_proto::internal::BackupSettings;
 use granary_proto::internal::meta_command::Command;
@@ -30,9 +30,7 @@ impl BackupTask {
         let (runtime, mut logged) = (self.client.runtime(), None);
         loop {
             let Some(generation) = self.generation() else {
-                // The tables go on during the upgrade from a build without backups.
-                let is_upgrading = (1..BACKUP_VERSION).contains(&self.client.catalog().membership().cluster_version);
-                self.coverage.reset(self.settings.is_enabled && !is_upgrading);
+                self.coverage.reset(self.settings.is_enabled);
                 runtime.sleep(CHECK_INTERVAL).await;
                 continue;
             };
@@ -49,7 +47,7 @@ impl BackupTask {
     /// The generation in which the cluster owns the warehouse, if the cluster can be backed up now.
     fn generation(&self) -> Option<u64> {
         let catalog = self.client.catalog();
-        let is_ready = catalog.membership().cluster_version >= BACKUP_VERSION && !catalog.is_restoring_all();
+        let is_ready = catalog.membership().is_formed() && !catalog.is_restoring_all();
         self.warehouse.owner().ok().flatten().filter(|_| is_ready).map(|owner| owner.generation)
     }
 

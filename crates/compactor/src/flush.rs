@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use futures::{StreamExt, stream};
-use granary_catalog::{CatalogView, ENCRYPTION_VERSION};
+use granary_catalog::CatalogView;
 use granary_offline_store::Error::LogReplaced;
 use granary_runtime::Runtime;
 use granary_types::invariants::{Invariant, check};
@@ -52,8 +52,7 @@ pub(crate) async fn flush(
     let (streams, batches) = split_by_table(decoded, &tables.watermarks);
     let (committed, mut held) = commit_all(batches, tables, writer).await;
     // If the object store is away, no key is at fault, and all groups may use the whole change log.
-    let can_hold = catalog.membership().cluster_version >= ENCRYPTION_VERSION;
-    if !held.is_empty() && (!can_hold || writer.warehouse.read_owner().await.is_err()) {
+    if !held.is_empty() && (!catalog.membership().is_formed() || writer.warehouse.read_owner().await.is_err()) {
         held.clear();
     }
     let next_failure = writer.runtime.instant() + 2 * (HOLD_FOR + writer.settings.flush_interval);

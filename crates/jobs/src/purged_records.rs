@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use futures::TryStreamExt;
 use granary_auth::{Action, Caller, Resource};
-use granary_catalog::{SOURCES_VERSION, writes_to};
+use granary_catalog::writes_to;
 use granary_proto::internal::AddPurge;
 use granary_proto::v1::{ListPurgedRecordsRequest, ListPurgedRecordsResponse, PurgedRecords};
 use granary_types::{ErrorKind, FeatureGroup, FeatureGroupId, WriteStamp};
@@ -80,9 +80,6 @@ impl Context {
         let (router, mut attempt) = (self.router.for_caller(job.caller.clone()), 0);
         loop {
             let catalog = router.current_catalog().await?;
-            if catalog.membership().cluster_version < SOURCES_VERSION {
-                return Ok(());
-            }
             let previous_ms = catalog.last_purge_ms(&group.name);
             // By the clock of the nodes, as the times of all writes are. An erasure without records only returns a stamp.
             let shard = catalog.shards().first().ok_or_else(no_shards)?;

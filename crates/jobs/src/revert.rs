@@ -15,7 +15,6 @@ use arrow::datatypes::{DataType, Int32Type, Int64Type, TimestampMicrosecondType}
 use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use granary_auth::{Action, Caller, Resource};
-use granary_catalog::REVERTS_VERSION;
 use granary_ingest::LocalZone;
 use granary_ingest::columns::values_of;
 use granary_offline_store::{
@@ -101,7 +100,7 @@ impl Context {
     ) -> Result<RevertResponse, Error> {
         if group.online.is_some() {
             let router = self.router.for_caller(job.caller.clone());
-            with_retries(router.runtime(), || router.check_cluster_version(REVERTS_VERSION, "reverts")).await?;
+            with_retries(router.runtime(), || router.wait_until_formed("reverts")).await?;
         }
         if !job.has_begun_change() {
             check_no_load(job).await?;

@@ -97,17 +97,17 @@ impl Router {
         context.view().check_restored()
     }
 
-    /// Refuses a change that not all nodes know yet. `subject` is a noun in the plural. A new cluster gets its version a moment
-    /// after it has begun to respond, and this call waits for that version.
+    /// Refuses `subject`, a noun in the plural, while the cluster is being created. A new cluster is formed a moment after
+    /// it has begun to respond, and this call waits for that.
     ///
     /// # Errors
     /// `Unavailable`.
-    pub async fn check_cluster_version(&self, needed: u32, subject: &str) -> Result<(), Error> {
-        let check = || self.context.view().membership().check_version(needed, subject);
+    pub async fn wait_until_formed(&self, subject: &str) -> Result<(), Error> {
+        let check = || self.context.view().membership().check_formed(subject);
         if check().is_err() {
             self.sync_catalog(None).await?;
             let (mut catalog, limit) = (self.context.catalog.clone(), self.context.settings.catalog_wait);
-            granary_catalog::watch::wait_for(&mut catalog, |it| it.membership().cluster_version > 0, limit).await.ok();
+            granary_catalog::watch::wait_for(&mut catalog, |it| it.membership().is_formed(), limit).await.ok();
         }
         check()
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use futures::{TryStreamExt, stream};
-use granary_catalog::{COMPUTED_FEATURES_VERSION, CatalogView};
+use granary_catalog::{CLUSTER_VERSION, CatalogView};
 use granary_router::{
     BatchGetCommand, BatchKeys, Consistency, GetCommand, IngestItem, IngestWrite, PutCommand, ReplicaSettings, Router,
     Session, Settings,
@@ -383,16 +383,14 @@ async fn a_read_of_many_shards_is_one_request_to_their_node_and_follows_their_le
     }
 }
 
-/// The command would stop the replicas of an older build. This router has no SQL engine, so a definition that passes
-/// the check of the version is refused for that reason.
+/// This router has no SQL engine, so a definition that passes the check of the version is refused for that reason.
 #[tokio::test]
-async fn definitions_are_refused_until_the_cluster_version_has_computed_features() {
+async fn definitions_are_refused_until_the_cluster_is_formed() {
     let (cluster, router) = with_orders(Settings::default()).await;
     let sql = "CREATE FEATURE VIEW counts AS SELECT id, count(*) OVER last ('1h') AS n FROM orders GROUP BY id";
-    for (version, kind, reason) in [
-        (COMPUTED_FEATURES_VERSION - 1, ErrorKind::Unavailable, "newer cluster version"),
-        (COMPUTED_FEATURES_VERSION, ErrorKind::Invalid, "evaluates no SQL"),
-    ] {
+    for (version, kind, reason) in
+        [(0, ErrorKind::Unavailable, "still being created"), (CLUSTER_VERSION, ErrorKind::Invalid, "evaluates no SQL")]
+    {
         cluster.raise_cluster_version(version);
         let refused = router.define(sql.to_owned()).await.expect_err("is refused");
         assert!(refused.kind == kind && refused.message.contains(reason), "version {version}: {refused:?}");

@@ -19,7 +19,7 @@ impl CatalogState {
     pub(super) fn change_membership(&mut self, change: &Change) -> Result<(), Error> {
         match change {
             Change::RaiseClusterVersion(raise) => self.raise_cluster_version(raise),
-            _ if self.membership.cluster_version == 0 => {
+            _ if !self.membership.is_formed() => {
                 let message = "the cluster cannot be changed while it is being created";
                 return Err(Error::new(ErrorKind::Unavailable, message));
             }
@@ -36,7 +36,7 @@ impl CatalogState {
     }
 
     fn raise_cluster_version(&mut self, command: &RaiseClusterVersion) {
-        if self.membership.cluster_version == 0 && command.version > 0 {
+        if !self.membership.is_formed() && command.version > 0 {
             self.membership.meta_replicas = command.meta_replicas.iter().map(Into::into).collect();
             // The first replicas of the meta group have the ids of their nodes.
             self.next_replica = self.next_replica.max(FOUNDING_NODE_MAX + 1);

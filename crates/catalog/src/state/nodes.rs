@@ -4,7 +4,7 @@ use granary_proto::convert::u128_from_wire;
 use granary_proto::internal::RegisterNode;
 use granary_types::{Error, ErrorKind, FeatureGroup, NodeId};
 
-use crate::{CatalogState, ENCRYPTION_VERSION, NodeEntry};
+use crate::{CatalogState, NodeEntry};
 
 /// The most nodes in a cluster, including lost ones. Without this limit, a node that loses its disk at every start
 /// would make the catalog grow forever.
@@ -31,9 +31,7 @@ impl CatalogState {
                 )));
             }
             (None, _)
-                if command.wrapping_key.is_empty()
-                    && self.membership.cluster_version > 0
-                    && self.view().is_encrypted() =>
+                if command.wrapping_key.is_empty() && self.membership.is_formed() && self.view().is_encrypted() =>
             {
                 return Err(Error::invalid(
                     "the cluster is encrypted, so a new node needs encryption.key_file or encryption.kms_key_id",
@@ -57,9 +55,7 @@ impl CatalogState {
     /// Refuses a group that asks for an encrypted online store, unless all nodes encrypt.
     pub(super) fn check_online_key(&self, group: &FeatureGroup) -> Result<(), Error> {
         let has_key = group.online.as_ref().is_some_and(|online| online.kms_key_id.is_some());
-        // Earlier entries must have the effect that they had.
-        if has_key && !(1..ENCRYPTION_VERSION).contains(&self.membership.cluster_version) && !self.view().is_encrypted()
-        {
+        if has_key && !self.view().is_encrypted() {
             return Err(Error::invalid(
                 "the cluster does not encrypt the disks of all its nodes: set encryption.kms_key_id or \
                  encryption.key_file for them, or leave out the online store's KmsKeyId",
@@ -91,7 +87,7 @@ impl CatalogState {
         if self.nodes.contains_key(&NodeId(requested)) {
             return Err(Error::invalid(format!("the node id belongs to a node with another uuid: id={requested}")));
         }
-        let was_forgotten = self.membership.cluster_version > 0 && requested < self.next_node;
+        let was_forgotten = self.membership.is_formed() && requested < self.next_node;
         if requested > FOUNDING_NODE_MAX && !was_forgotten {
             return Err(Error::invalid(format!("the node id was not assigned to this node: id={requested}")));
         }

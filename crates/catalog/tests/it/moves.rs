@@ -9,7 +9,7 @@ use granary_proto::internal::meta_reply::Result as Outcome;
 use granary_proto::internal::{
     MembershipCommand, MetaCommand, RaiseClusterVersion, ReplicaInfo, SetDraining, StartMove,
 };
-use granary_types::{NodeId, ReplicaId, ShardId};
+use granary_types::{ErrorKind, NodeId, ReplicaId, ShardId};
 use proptest::prelude::*;
 use prost::Message;
 
@@ -50,7 +50,7 @@ fn nodes(meta: &Meta) -> Vec<u64> {
 
 #[test]
 fn a_move_can_be_cancelled_only_before_its_promotion() {
-    let mut meta = cluster(1);
+    let mut meta = cluster(CLUSTER_VERSION);
     assert_eq!([meta.kind(start(1, 100)), meta.kind(start(1, 100))], [DONE; 2]);
     assert_eq!(meta.kind(start(2, 100)), Err("in_use".to_owned()));
     assert_eq!(meta.kind(command(Change::CancelMove(100))), DONE);
@@ -65,7 +65,7 @@ fn a_move_can_be_cancelled_only_before_its_promotion() {
 
 #[test]
 fn enough_nodes_stay_and_a_forgotten_one_can_come_back() {
-    let mut meta = cluster(1);
+    let mut meta = cluster(CLUSTER_VERSION);
     assert_eq!(meta.kind(drain(100)), DONE);
     assert_eq!(meta.kind(drain(1)), Err("invalid".to_owned()));
     assert_eq!(meta.kind(command(Change::ForgetNode(1))), Err("in_use".to_owned()));
@@ -90,6 +90,25 @@ fn the_cluster_version_gates_commands_and_snapshots() {
     let mut snapshot = state.to_wire();
     snapshot.membership.as_mut().expect("has a version").cluster_version += 1;
     assert_eq!(CatalogState::from_wire(&snapshot), Err(Error::NewerVersion(CLUSTER_VERSION + 1)));
+}
+
+#[test]
+fn a_format_is_refused_until_the_cluster_has_its_version() {
+    let refusal = |version, needed| {
+        let error = cluster(version).state.view().membership().check_version(needed, "things").err()?;
+        assert_eq!(error.kind, ErrorKind::Unavailable);
+        Some(error.message)
+    };
+    assert!(refusal(0, CLUSTER_VERSION).is_some_and(|message| message.contains("still being created")));
+    assert!(refusal(CLUSTER_VERSION, CLUSTER_VERSION + 1).is_some_and(|message| message.contains("upgrade all nodes")));
+    assert_eq!(refusal(CLUSTER_VERSION, CLUSTER_VERSION), None);
+}
+
+#[test]
+fn the_cluster_version_never_goes_back() {
+    let mut meta = cluster(CLUSTER_VERSION);
+    assert_eq!(meta.kind(raise(CLUSTER_VERSION - 1)), DONE);
+    assert_eq!(meta.state.view().membership().cluster_version, CLUSTER_VERSION);
 }
 
 /// Every later build must apply these entries as this build does. Never change the bytes.
@@ -118,7 +137,7 @@ fn entries_of_moves_keep_their_meaning() {
 /// As above, for policies. Never change the bytes.
 #[test]
 fn entries_of_policies_keep_their_meaning() {
-    let mut meta = cluster(4);
+    let mut meta = cluster(CLUSTER_VERSION);
     assert!(!meta.state.view().policies().are_enforced());
     for (entry, text) in [(&b"\x6a\x06\x0a\x01p\x12\x01t"[..], Some("t")), (b"\x72\x01p", None)] {
         assert_eq!(meta.kind(MetaCommand::decode(entry).expect("decodes").command.expect("is known")), DONE);
@@ -143,7 +162,7 @@ proptest! {
     /// As if any number of orchestrators acted on stale catalogs.
     #[test]
     fn commands_in_any_order_keep_three_voters_and_never_revive_a_replica(commands in prop::collection::vec(any_command(), 0..100)) {
-        let (mut meta, mut retired) = (cluster(1), BTreeSet::new());
+        let (mut meta, mut retired) = (cluster(CLUSTER_VERSION), BTreeSet::new());
         for command in commands {
             drop(meta.apply(command));
             let view = meta.state.view();

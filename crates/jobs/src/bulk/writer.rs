@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use granary_auth::{Action, Caller, Resource};
-use granary_catalog::BULK_LOADS_VERSION;
 use granary_offline_store::OfflineTable;
 use granary_placement::SLOT_COUNT;
 use granary_proto::internal::shard_client::ShardClient;
@@ -349,9 +348,7 @@ impl<'a> BulkWriter<'a> {
         let deleted = || ApiError::new(ErrorKind::NotFound, format!("feature group {:?} was deleted", group.name));
         let present = self.context.catalog.borrow().group(&group.reference()).filter(|it| it.id == group.id).cloned();
         Self::authorize(&self.job.caller, &present.ok_or_else(deleted)?)?;
-        if self.context.catalog.borrow().membership().cluster_version < BULK_LOADS_VERSION {
-            return Err(ApiError::new(ErrorKind::Unavailable, "loads need a newer cluster version: upgrade all nodes"));
-        }
+        self.context.catalog.borrow().membership().check_formed("loads")?;
         let call = |channel: Channel| async move {
             let request = ShardLoadRequest { shard: shard.0, piece: Some(piece.clone()) };
             match ShardClient::new(channel).load(request).await?.into_inner().result {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use granary_catalog::{BULK_LOADS_VERSION, CatalogView};
+use granary_catalog::CatalogView;
 use granary_online_store::{ExpiredRecord, ScanPage, SweepPlan, SweepSettings, SweptGroup};
 use granary_proto::convert::write_to_wire;
 use granary_proto::internal::{self, DeadCell, ForgetDeadCells, shard_command::Command, write_outcome::Status};
@@ -141,7 +141,7 @@ impl Sweeper {
     }
 
     async fn forget(&self, mut dead: Vec<DeadCell>, sweep: &mut Sweep) -> Result<(), ReplicaError> {
-        while !dead.is_empty() && self.catalog.view().membership().cluster_version >= BULK_LOADS_VERSION {
+        while !dead.is_empty() && self.catalog.view().membership().is_formed() {
             let cells = sweep.take_entry(&mut dead, self.replica.entry_bytes_max());
             let (count, stamp) = (cells.len() as u64, self.replica.runtime().now_nanos());
             let proposal = self.replica.propose(Command::ForgetDeadCells(ForgetDeadCells { stamp, cells }));

@@ -1,7 +1,7 @@
 //! Lists access keys, revokes them, and sets their expiries. The key file has the keys, and the catalog their states.
 
 use granary_auth::{AccessControl, AccessKey, Action, Resource};
-use granary_catalog::{KEY_STATES_VERSION, KeyStates};
+use granary_catalog::KeyStates;
 use granary_proto::internal::KeyTime;
 use granary_proto::internal::meta_command::Command;
 use granary_proto::v1::AccessKeyDescription;
@@ -68,7 +68,7 @@ impl Router {
     }
 
     async fn change_key(&self, access: &AccessControl, command: Command, details: Value) -> Result<(), Error> {
-        self.check_cluster_version(KEY_STATES_VERSION, "changes of keys outside the key file").await?;
+        self.wait_until_formed("changes of keys outside the key file").await?;
         let audit = self.caller.authorize_change(Action::ChangeAccessKeys, Resource::Cluster, details)?;
         self.execute_change("change_access_key", audit, command, done, |_| None).await?;
         access.apply_key_states();

@@ -8,7 +8,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use granary_auth::{Action, Resource};
-use granary_catalog::{COMPUTED_FEATURES_VERSION, CatalogView, SOURCES_VERSION};
+use granary_catalog::CatalogView;
 use granary_expressions::{Engine, Plan, Scope, Store};
 use granary_proto::convert::feature_group_to_wire;
 use granary_proto::internal::meta_command::Command;
@@ -108,9 +108,6 @@ impl Router {
     async fn plan(&self, files: Vec<v1::DefinitionFile>, scope: Scope) -> Result<(Arc<CatalogView>, Plan), Error> {
         let bytes = files.iter().map(|file| file.sql.len()).sum();
         let (catalog, plan) = self.with_engine(bytes, move |engine, store| engine.plan(store, &files, scope)).await?;
-        if !plan.sources.is_empty() {
-            catalog.membership().check_version(SOURCES_VERSION, "sources")?;
-        }
         reserved_tags::check_all(&plan.commands, self.context.runtime.now_micros())?;
         Ok((catalog, plan))
     }
@@ -125,7 +122,7 @@ impl Router {
         let context = &self.context;
         let permits = context.admit_definitions(text_bytes).await?;
         self.sync_catalog(None).await?;
-        self.check_cluster_version(COMPUTED_FEATURES_VERSION, "definitions").await?;
+        self.wait_until_formed("definitions").await?;
         let (catalog, caller, engine) =
             (context.view(), self.caller.clone(), Arc::clone(&context.settings.expressions));
         let (offline, feature_groups_max, now_ms) =

@@ -3,7 +3,6 @@
 use std::time::Duration;
 
 use granary_auth::Action;
-use granary_catalog::COMPUTED_FEATURES_VERSION;
 use granary_proto::convert::view_version_to_wire;
 use granary_proto::internal::meta_command::Command;
 use granary_proto::v1;
@@ -26,7 +25,7 @@ impl Router {
         if self.context.view().group_by_id(view.id).is_some_and(|known| known.is_ready()) {
             return Ok(());
         }
-        self.check_cluster_version(COMPUTED_FEATURES_VERSION, "definitions").await?;
+        self.wait_until_formed("definitions").await?;
         Box::pin(self.propose_change(Command::MarkViewReady(view.id.0), done, |_| None)).await
     }
 

@@ -1,7 +1,7 @@
 //! Sets, deletes and lists quotas, and returns the use of the cluster.
 
 use granary_auth::{Action, CLUSTER, Resource};
-use granary_catalog::{CatalogView, QUOTAS_VERSION, Quotas};
+use granary_catalog::{CatalogView, Quotas};
 use granary_proto::internal::meta_command::Command;
 use granary_proto::v1::{DeleteQuotaRequest, Quota, QuotaScope, Usage};
 use granary_types::Error;
@@ -88,7 +88,7 @@ impl Router {
         self.caller.authorize(Action::ChangeQuotas, Resource::Cluster)?;
         Quotas::check_owner(scope, name)?;
         self.sync_catalog(None).await?;
-        self.check_cluster_version(QUOTAS_VERSION, "quotas").await
+        self.wait_until_formed("quotas").await
     }
 
     fn apply_quotas(&self) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use granary_auth::{Action, Resource};
-use granary_catalog::{CatalogView, MONITORING_VERSION, NewServingLog, check_new, resolve_offline};
+use granary_catalog::{CatalogView, NewServingLog, check_new, resolve_offline};
 use granary_proto::convert::serving_log_to_wire;
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::{CreateGroup, SetServingLog};
@@ -28,7 +28,7 @@ impl Router {
         let audit = self.caller.authorize_change(Action::UpdateFeatureService, service, details)?;
         let synced = async {
             self.sync_catalog(None).await?;
-            self.check_cluster_version(MONITORING_VERSION, "serving logs").await
+            self.wait_until_formed("serving logs").await
         };
         let command = match synced.await.and_then(|()| self.logging_command(&self.context.view(), &request)) {
             Ok(command) => Command::SetServingLog(Box::new(command)),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use futures::future::BoxFuture;
 use granary_auth::{Action, Caller, Resource};
-use granary_catalog::{CatalogView, MONITORING_VERSION, ServiceSelection, ServiceVersion};
+use granary_catalog::{CatalogView, ServiceSelection, ServiceVersion};
 use granary_proto::convert::kind_of_code;
 use granary_proto::internal::SetBaseline;
 use granary_proto::internal::meta_command::Command;
@@ -38,7 +38,7 @@ impl Inner {
     async fn change_baseline(&self, caller: &Caller, request: &SetBaselineRequest) -> Result<FeatureService, Error> {
         self.catalog_sync.run(self.settings.node_call_timeout).await?;
         let (catalog, name) = (Arc::clone(&self.catalog.borrow()), &request.feature_service);
-        catalog.membership().check_version(MONITORING_VERSION, "baselines")?;
+        catalog.membership().check_formed("baselines")?;
         let version = catalog.service_without_suggestions(name)?.version(request.version)?;
         let baseline = match request.training_set.is_empty() {
             true => None,
