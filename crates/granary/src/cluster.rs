@@ -10,7 +10,7 @@ use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use granary_backup::ClusterClient;
-use granary_catalog::{BACKUP_VERSION, newest_reports, watch};
+use granary_catalog::{newest_reports, watch};
 use granary_proto::convert::cluster_from_wire;
 use granary_proto::internal::{
     BackupReport, Catalog, ClusterMembership, Fence, HelloRequest, Node, ProcessReport, ReadCatalogVersionRequest,
@@ -172,8 +172,8 @@ pub(crate) async fn connect(
     check_is_peer(&nodes, options).await?;
     let runtime = options.credentials.attach_to(runtime.clone());
     let mut catalog = watch::follow(&runtime, nodes.into_iter().map(|node| node.address).collect());
-    let formed = watch::wait_for(&mut catalog, |view| view.membership().cluster_version >= BACKUP_VERSION, limit).await;
-    formed.context("wait until the nodes have formed a cluster that knows backups")?;
+    let formed = watch::wait_for(&mut catalog, |view| view.membership().is_formed(), limit).await;
+    formed.context("wait until the nodes have formed a cluster")?;
     Ok(ClusterClient::new(&runtime, catalog))
 }
 

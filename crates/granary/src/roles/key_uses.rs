@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use granary_auth::{AccessControl, AccessKey};
 use granary_backup::ClusterClient;
-use granary_catalog::{CatalogView, KEY_STATES_VERSION};
+use granary_catalog::CatalogView;
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::{KeyTime, KeyUses};
 use granary_runtime::Runtime;
@@ -58,7 +58,7 @@ async fn keep_recording(access: AccessControl, client: ClusterClient) {
 fn due_uses(access: &AccessControl, catalog: &CatalogView) -> Option<KeyUses> {
     // The processes use their own key all the time, which would change the catalog of an idle cluster.
     let uses = unrecorded(access.keys().all().filter(|key| !key.is_of_cluster()), catalog);
-    let may_record = catalog.membership().cluster_version >= KEY_STATES_VERSION && !catalog.is_restoring_all();
+    let may_record = catalog.membership().is_formed() && !catalog.is_restoring_all();
     (may_record && lag_ms(uses.first()?, catalog) >= LAG_MS_MAX).then_some(KeyUses { uses })
 }
 
