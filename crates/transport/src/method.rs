@@ -9,7 +9,7 @@ use http::uri::PathAndQuery;
 use prost::Message;
 use tonic::Status;
 
-use crate::multiplexed_client::{REQUEST_BYTES_MAX, StreamEnd, status_of_reply};
+use crate::multiplexed_client::{REQUEST_BYTES_MAX, status_of_reply};
 use crate::{CallError, Channel, Kind, PREFIX_BYTES};
 
 /// A unary method of a gRPC service, with the types of its request and its response.
@@ -44,11 +44,8 @@ impl Channel {
             && let Some(message) = encode(request, REQUEST_BYTES_MAX)
             && let Some(reply) = multiplexed.send(self.cluster.as_ref(), method.path.into(), message)
         {
-            match reply.await {
-                Ok(reply) => return status_of_reply(&reply).map_or_else(|| decode(reply.message), Err),
-                Err(StreamEnd::Unsupported) => {}
-                Err(end) => return Err(Status::from_error(CallError::from(end))),
-            }
+            let reply = reply.await.map_err(|end| Status::from_error(CallError::from(end)))?;
+            return status_of_reply(&reply).map_or_else(|| decode(reply.message), Err);
         }
         // Boxed, because the future is large and rarely needed.
         Box::pin(self.call_separately(method.path, request.clone())).await

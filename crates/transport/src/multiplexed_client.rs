@@ -2,8 +2,7 @@
 //! its own than for a message.
 //!
 //! The first call opens the stream, and after it broke the next call opens a new one. All calls that have no reply when
-//! the stream breaks fail, like those of a broken connection. If a node does not support such streams, each call is
-//! sent separately.
+//! the stream breaks fail, like those of a broken connection.
 
 use std::collections::{HashMap, VecDeque};
 use std::future::Future;
@@ -11,7 +10,6 @@ use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker, ready};
-use std::time::Duration;
 
 use bytes::Bytes;
 use futures::StreamExt;
@@ -27,7 +25,6 @@ use http_body_util::{BodyExt, Full, StreamBody};
 use parking_lot::{Mutex, MutexGuard};
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
-use tokio::time::Instant;
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 use tonic::{Code, ConnectError, Status};
@@ -44,8 +41,6 @@ pub(crate) const REQUEST_BYTES_MAX: usize = 64 << 10;
 const PENDING_CALLS_MAX: usize = 1_024;
 /// The size of a reply without its message, which has at most [`MESSAGE_LEN_MAX`].
 const ENVELOPE_BYTES_MAX: usize = 64 << 10;
-/// After this time a stream is tried again to a server that did not support it, because another may have its address now.
-const UNSUPPORTED_FOR: Duration = Duration::from_secs(60);
 
 /// The client for one address.
 #[derive(Debug)]
@@ -56,15 +51,8 @@ pub(crate) struct MultiplexedClient {
     single: GrpcChannel,
     /// The runtime that owns the stream, whichever caller opens it.
     runtime: Handle,
-    state: Mutex<State>,
-}
-
-#[derive(Debug)]
-enum State {
-    Closed,
-    Open(Arc<Stream>),
-    /// At that time the node did not support such streams.
-    Unsupported(Instant),
+    /// The stream that was opened last.
+    stream: Mutex<Option<Arc<Stream>>>,
 }
 
 /// A stream that is open or being opened.
@@ -113,8 +101,6 @@ pub(crate) enum StreamEnd {
     NotConnected(String),
     /// The calls that were sent may have been executed.
     Lost(String),
-    /// The node does not support such streams, so it executed no call.
-    Unsupported,
 }
 
 impl From<StreamEnd> for CallError {
@@ -122,7 +108,6 @@ impl From<StreamEnd> for CallError {
         match end {
             StreamEnd::NotConnected(reason) => Box::new(ConnectError(reason.into())),
             StreamEnd::Lost(reason) => Box::new(io::Error::new(io::ErrorKind::ConnectionReset, reason)),
-            StreamEnd::Unsupported => Box::new(Status::unimplemented("the node does not support multiplexed calls")),
         }
     }
 }
@@ -131,7 +116,7 @@ impl MultiplexedClient {
     /// A client with a connection for the stream and another one, `single`, for calls that are sent separately. Must be
     /// called on a runtime.
     pub(crate) fn new(channel: GrpcChannel, single: GrpcChannel) -> Self {
-        Self { channel, single, runtime: Handle::current(), state: Mutex::new(State::Closed) }
+        Self { channel, single, runtime: Handle::current(), stream: Mutex::default() }
     }
 
     /// Makes a unary call.
@@ -143,10 +128,7 @@ impl MultiplexedClient {
                 && let path = Bytes::copy_from_slice(parts.uri.path().as_bytes())
                 && let Some(reply) = self.send(parts.headers.get(CLUSTER_HEADER), path, message.clone())
             {
-                match reply.await {
-                    Err(StreamEnd::Unsupported) => {}
-                    reply => return response(reply?),
-                }
+                return response(reply.await?);
             }
             let request = http::Request::from_parts(parts, Body::new(Full::new(message)));
             Ok(self.single.clone().oneshot(request).await?)
@@ -155,30 +137,21 @@ impl MultiplexedClient {
 
     /// Sends a call over the stream. `None` if the call must be sent separately.
     pub(crate) fn send(&self, cluster: Option<&HeaderValue>, path: Bytes, message: Bytes) -> Option<PendingReply> {
-        self.stream(cluster)?.send(path, message)
+        self.stream(cluster).send(path, message)
     }
 
-    /// The stream for calls of `cluster`, which is opened if necessary. `None` while the node is known not to support
-    /// it.
-    #[expect(clippy::disallowed_methods, reason = "the simulation has a transport of its own")]
-    fn stream(&self, cluster: Option<&HeaderValue>) -> Option<Arc<Stream>> {
-        let mut state = self.state.lock();
-        let is_unsupported = match &*state {
-            State::Open(stream) => match &stream.pending.lock().ended {
-                None if stream.cluster.as_ref() == cluster => return Some(Arc::clone(stream)),
-                None => false,
-                Some(end) => matches!(end, StreamEnd::Unsupported),
-            },
-            State::Unsupported(since) if since.elapsed() < UNSUPPORTED_FOR => return None,
-            State::Unsupported(_) | State::Closed => false,
-        };
-        if is_unsupported {
-            *state = State::Unsupported(Instant::now());
-            return None;
+    /// The stream for calls of `cluster`, which is opened if necessary.
+    fn stream(&self, cluster: Option<&HeaderValue>) -> Arc<Stream> {
+        let mut last = self.stream.lock();
+        if let Some(stream) = &*last
+            && stream.cluster.as_ref() == cluster
+            && stream.pending.lock().ended.is_none()
+        {
+            return Arc::clone(stream);
         }
         let stream = Arc::new(Stream::open(self.channel.clone(), cluster.cloned(), &self.runtime));
-        *state = State::Open(Arc::clone(&stream));
-        Some(stream)
+        *last = Some(Arc::clone(&stream));
+        stream
     }
 }
 
@@ -256,7 +229,7 @@ impl Drop for FailPendingCalls {
 async fn run(channel: GrpcChannel, headers: HeaderMap, pending: &Arc<Mutex<PendingCalls>>) -> StreamEnd {
     let mut client = TransportClient::new(channel).max_decoding_message_size(MESSAGE_LEN_MAX + ENVELOPE_BYTES_MAX);
     let end_of = |status: &Status| match status.code() {
-        Code::Unimplemented => StreamEnd::Unsupported,
+        Code::Unimplemented => StreamEnd::NotConnected("the server at this address is not a node".to_owned()),
         // The node has refused the stream before it read a call.
         Code::Unauthenticated | Code::PermissionDenied => StreamEnd::NotConnected(status.message().to_owned()),
         _ if never_connected(status) => StreamEnd::NotConnected(status.message().to_owned()),

@@ -18,6 +18,7 @@ use granary_proto::internal::{self, shard_list_response, shard_read_response, sh
 use granary_proto::v1;
 use granary_router::{Router, Settings};
 use granary_runtime::Runtime;
+use granary_transport::Services;
 use granary_types::{ClusterId, EventTime, FeatureOrdinal};
 use prometheus::Registry;
 use tokio::net::TcpListener;
@@ -120,9 +121,8 @@ impl Cluster {
             let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
             let address = listener.local_addr().expect("it is bound").to_string();
             let node = Node { id, shared: Arc::clone(&shared) };
-            let server = tonic::transport::Server::builder()
-                .add_service(ShardServer::from_arc(Arc::new(node.clone())))
-                .add_service(MetaServer::new(node));
+            let services = Services::default().with(ShardServer::new(node.clone())).with(MetaServer::new(node));
+            let server = tonic::transport::Server::builder().add_routes(services.into_routes(Default::default()));
             tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
             let uuid = Bytes::copy_from_slice(&u128::from(id).to_be_bytes());
             shared.apply(&Command::RegisterNode(internal::RegisterNode {

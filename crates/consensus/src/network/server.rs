@@ -57,7 +57,7 @@ impl ConsensusService {
     }
 
     /// The gRPC service, with the message size limits of internal requests.
-    pub fn into_server(self) -> ConsensusServer<Self> {
+    fn into_server(self) -> ConsensusServer<Self> {
         ConsensusServer::new(self).max_decoding_message_size(MESSAGE_LEN_MAX).max_encoding_message_size(MESSAGE_LEN_MAX)
     }
 

@@ -9,6 +9,7 @@ use granary_consensus::{
     ConsensusService, Error, Group, GroupSpec, Leadership, Member, PeerPool, Settings, StateMachine,
 };
 use granary_runtime::Runtime;
+use granary_transport::Services;
 use granary_types::{ClusterId, NodeId, ReplicaId, ShardId};
 use tempfile::TempDir;
 use tokio::net::TcpListener;
@@ -162,7 +163,8 @@ pub(crate) async fn listen() -> Node {
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let address = listener.local_addr().unwrap().to_string();
     let service = ConsensusService::new();
-    let server = Server::builder().add_service(service.clone().into_server());
+    let routes = service.clone().add_to(Services::default()).into_routes(Default::default());
+    let server = Server::builder().add_routes(routes);
     tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
     Node {
         address,

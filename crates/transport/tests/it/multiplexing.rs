@@ -58,19 +58,16 @@ struct Server {
 }
 
 impl Server {
-    async fn start(supports_multiplexing: bool) -> Self {
-        Self::on(TcpListener::bind("127.0.0.1:0").await.expect("a free port"), supports_multiplexing)
+    async fn start() -> Self {
+        Self::on(TcpListener::bind("127.0.0.1:0").await.expect("a free port"))
     }
 
-    fn on(listener: TcpListener, supports_multiplexing: bool) -> Self {
+    fn on(listener: TcpListener) -> Self {
         let (sender, events) = mpsc::unbounded_channel();
         let signals = Signals { release: Arc::default(), events: sender };
         let (address, stop) = (listener.local_addr().expect("it is bound").to_string(), CancellationToken::new());
         let service = Test(router(&signals));
-        let routes = match supports_multiplexing {
-            true => with_methods(Services::default().with(service), None, &signals).into_routes(stop.clone()),
-            false => Routes::new(service),
-        };
+        let routes = with_methods(Services::default().with(service), None, &signals).into_routes(stop.clone());
         let served = tonic::transport::Server::builder().add_routes(routes);
         tokio::spawn(async move {
             served.serve_with_incoming(TcpListenerStream::new(listener)).await.expect("it serves");
@@ -197,7 +194,7 @@ async fn assert_echo(channel: &Channel, message: &[u8]) {
 
 #[tokio::test]
 async fn a_slow_call_does_not_delay_others() {
-    let mut server = Server::start(true).await;
+    let mut server = Server::start().await;
     let channel = server.channel();
     let slow = start_waiting(&mut server, channel.clone(), b"slow").await;
     assert_echo(&channel, b"quick").await;
@@ -209,7 +206,7 @@ async fn a_slow_call_does_not_delay_others() {
 
 #[tokio::test]
 async fn a_failed_call_does_not_affect_others() {
-    let server = Server::start(true).await;
+    let server = Server::start().await;
     let channel = server.channel();
     let (_, refused) = call(&channel, "/test/refuse", b"x").await.expect("a response");
     let refused = refused.expect("a status");
@@ -221,7 +218,7 @@ async fn a_failed_call_does_not_affect_others() {
 
 #[tokio::test]
 async fn a_call_whose_caller_stops_waiting_is_cancelled_at_the_node() {
-    let mut server = Server::start(true).await;
+    let mut server = Server::start().await;
     let channel = server.channel();
     start_waiting(&mut server, channel, b"x").await.abort();
     server.expect_event("ended").await;
@@ -229,7 +226,7 @@ async fn a_call_whose_caller_stops_waiting_is_cancelled_at_the_node() {
 
 #[tokio::test]
 async fn calls_of_a_method_wait_fail_and_are_cancelled_independently() {
-    let mut server = Server::start(true).await;
+    let mut server = Server::start().await;
     let channel = server.channel();
     let cancelled = tokio::spawn(command(channel.clone(), "wait"));
     server.expect_event("started").await;
@@ -251,26 +248,27 @@ async fn calls_of_a_method_wait_fail_and_are_cancelled_independently() {
 }
 
 #[tokio::test]
-async fn a_method_is_called_at_its_service_if_the_request_is_large_or_the_node_has_no_streams() {
-    for supports_multiplexing in [true, false] {
-        let server = Server::start(supports_multiplexing).await;
-        for request in [10, 300_000].map(|len| Bytes::from(vec![7; len])) {
-            assert_eq!(server.channel().call_method(&ECHO, &request).await.expect("a response"), request);
-        }
+async fn a_method_is_called_at_its_service_if_the_request_is_large() {
+    let server = Server::start().await;
+    for request in [10, 300_000].map(|len| Bytes::from(vec![7; len])) {
+        assert_eq!(server.channel().call_method(&ECHO, &request).await.expect("a response"), request);
     }
 }
 
 #[tokio::test]
-async fn a_node_that_does_not_support_multiplexing_receives_separate_calls() {
-    let server = Server::start(false).await;
-    let channel = server.channel();
-    assert_echo(&channel, b"first").await;
-    assert_echo(&channel, b"second").await;
+async fn a_call_to_a_server_that_is_no_node_counts_as_unsent() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let address = listener.local_addr().expect("it is bound").to_string();
+    let server = tonic::transport::Server::builder().add_routes(Routes::default());
+    tokio::spawn(server.serve_with_incoming(TcpListenerStream::new(listener)));
+    let channel = TcpConnector.connect(&address, &Settings::default()).expect("an address");
+    let status = channel.call_method(&ECHO, &Bytes::new()).await.expect_err("it has no such service");
+    assert!(never_connected(&status), "{status:?}");
 }
 
 #[tokio::test]
 async fn a_stopping_node_completes_the_calls_in_flight_and_refuses_new_ones() {
-    let mut server = Server::start(true).await;
+    let mut server = Server::start().await;
     let channel = server.channel();
     let waiting = start_waiting(&mut server, channel.clone(), b"last").await;
     server.stop.cancel();
@@ -305,7 +303,7 @@ async fn an_unsent_call_is_distinguished_from_a_lost_one_and_the_channel_reconne
 
     // A separate runtime, whose end looks like the end of a process to the connection.
     let process = Runtime::new().expect("threads");
-    let serve = async move { Server::on(bound(address).listen(16).expect("it is bound"), true) };
+    let serve = async move { Server::on(bound(address).listen(16).expect("it is bound")) };
     let mut server = process.spawn(serve).await.expect("no panic");
     assert_echo(&channel, b"now").await;
     let waiting = start_waiting(&mut server, channel.clone(), b"x").await;
@@ -315,7 +313,7 @@ async fn an_unsent_call_is_distinguished_from_a_lost_one_and_the_channel_reconne
 
     // The port is free only after the runtime has ended.
     ended.await.expect("no panic");
-    let _again = Server::on(bound(address).listen(16).expect("it is bound"), true);
+    let _again = Server::on(bound(address).listen(16).expect("it is bound"));
     assert_echo(&channel, b"reconnected").await;
 }
 
