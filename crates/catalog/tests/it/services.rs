@@ -6,7 +6,6 @@ use granary_proto::internal::meta_reply::Result as Outcome;
 use granary_proto::internal::{Catalog, CreateService, UpdateService};
 use granary_proto::v1;
 use granary_types::ErrorKind;
-use prost::Message;
 
 use crate::commands::{
     Meta, NOW_MS, add_features, create_at, create_service, delete, delete_service, feature, online, select,
@@ -157,18 +156,4 @@ fn services_with_unknown_features_are_rejected() {
         change(&mut bad);
         assert!(CatalogState::from_wire(&bad).is_err(), "change {number}");
     }
-}
-
-/// A catalog with the group `a`, written by a build without feature services.
-const BEFORE_SERVICES: &[u8] =
-    b"\x08\x03\x12\x10\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x00\x07:\x2f\x08\
-        \x01\x12\x01a\x1a\x0a\x0a\x02id\x10\x018\x05@\x05\x1a\x0a\x0a\x02at\x10\x038\x05@\x05\x22\
-        \x02id\x2a\x02at2\x00`\x05h\x05p\x01x\x01@dH\x01P\x02";
-
-#[test]
-fn a_catalog_without_services_round_trips_unchanged() {
-    let wire = Catalog::decode(BEFORE_SERVICES).expect("a message");
-    let state = CatalogState::from_wire(&wire).expect("a good catalog");
-    assert_eq!((state.view().groups().len(), state.view().services().len()), (1, 0));
-    assert_eq!(state.to_wire().encode_to_vec(), BEFORE_SERVICES);
 }

@@ -257,7 +257,7 @@ fn invalid_groups_are_rejected_and_use_no_id() {
     assert_eq!(meta.create(create_at(online("a"), NOW_MS)).expect("a good request").id, 1);
 }
 
-/// A group that an older build accepted stays valid, and gets its id wherever the command is applied again.
+/// So a rule can be added, and a group that was accepted before still gets its id wherever the command is applied again.
 #[test]
 fn rules_for_new_groups_are_checked_before_they_are_proposed() {
     let throughput = v1::Throughput { mode: "Provisioned".to_owned(), read_units: Some(1), write_units: None };

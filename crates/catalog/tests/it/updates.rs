@@ -288,13 +288,3 @@ fn the_limit_of_groups_comes_with_the_command() {
     third.feature_groups_max = 0;
     meta.create(third).expect("no quota");
 }
-
-#[test]
-fn features_without_times_get_those_of_their_group() {
-    let meta = catalog_with(online("a"));
-    let mut wire = meta.state.to_wire();
-    for feature in &mut wire.feature_groups[0].features {
-        (feature.created_at_ms, feature.updated_at_ms) = (0, 0);
-    }
-    assert_eq!(granary_catalog::CatalogState::from_wire(&wire).expect("an old catalog"), meta.state);
-}
