@@ -281,8 +281,8 @@ impl SheddingHistory {
 async fn send(node: Channel, report: ProcessReport) -> bool {
     match timeout(TIMEOUT, NodeHealthClient::new(node).report_process(report)).await {
         Ok(Ok(_)) => true,
-        // An older node lacks the call, and a node may have no room for the report.
-        Ok(Err(status)) => matches!(status.code(), Code::Unimplemented | Code::ResourceExhausted),
+        // A node may have no room for the report.
+        Ok(Err(status)) => status.code() == Code::ResourceExhausted,
         Err(_) => false,
     }
 }
