@@ -102,7 +102,7 @@ def test_stored_names_and_values_are_only_text(browser, cluster):
     api.call("UpdateFeatureMetadata", feature_group="notes", feature="text", description=MARKUP)
     api.granary("put", "notes", f"id={MARKUP}", "at=2024-01-01T00:00:00Z", f"text={MARKUP}")
     spine = f"SELECT id, now() AS cut FROM notes /* {MARKUP} */"
-    api.granary("training-set", "--spine", spine, "--cut-off=cut", "--with=notes", "--name=notes", "--wait")
+    api.granary("training-set", "--spine", spine, "--cut-off=cut", "--with=notes", "--name=notes")
     api.granary("feature-group", "check", "notes")
     quoted = "".join(f"%{byte:02x}" for byte in MARKUP.encode())
     paths = ["groups/notes", "groups/notes/features/text", f"groups/notes/record?id={quoted}", "training-sets",

@@ -32,7 +32,7 @@ def api(tmp_path_factory):
             create_people(api, group)
         api.granary("define", CITIES.format("'1h'") + SCHEDULED + SERVICE)
         spine = "SELECT city, now() AS cut FROM labels"
-        api.granary("training-set", "--spine", spine, "--cut-off=cut", "--service=users", "--name=march", "--wait")
+        api.granary("training-set", "--spine", spine, "--cut-off=cut", "--service=users", "--name=march")
         api.granary("define", CITIES.format("'1h', '2h'") + SERVICE)
         yield api
 

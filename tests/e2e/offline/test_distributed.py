@@ -43,7 +43,7 @@ def cluster(tmp_path_factory):
 def check_join(cluster):
     labels, result = cluster.directory / "labels.parquet", cluster.directory / "result.parquet"
     cluster.query.client(cluster.admin).granary(
-        "training-set", f"--spine-file={labels}", "--cut-off=cut", "--with=g:x", f"--to={result}", "--wait")
+        "training-set", f"--spine-file={labels}", "--cut-off=cut", "--with=g:x", f"--to={result}")
     expected = duckdb.sql(f"""
         SELECT CASE WHEN l.id IN (1, 2) AND cut >= {START + FILES * FILE_ROWS} THEN NULL ELSE x END AS x
         FROM '{labels}' l ASOF LEFT JOIN '{cluster.directory}/events-*.parquet' e ON l.id = e.id AND cut >= e.at ORDER BY label

@@ -197,7 +197,7 @@ def test_a_copy_of_a_table_is_refused_if_it_lacks_a_purge_the_retention_or_a_lat
 def value(server, name, record="a"):
     """The value of `n` in a training set."""
     spine = f"SELECT '{record}' AS id, now() AS cut"
-    return server.rows("training-set", "--spine", spine, "--cut-off=cut", f"--with={name}:n", "--wait")[0].get("n")
+    return server.rows("training-set", "--spine", spine, "--cut-off=cut", f"--with={name}:n")[0].get("n")
 
 
 def skipped(result):

@@ -48,7 +48,7 @@ def trained(cluster, group, records, days):
     rows = ", ".join(f"({record}, '{day(time)}')" for record in records for time in days)
     spine = f"SELECT * FROM (VALUES {rows}) AS labels (id, cut) ORDER BY id, cut"
     lines = cluster.history.granary(
-        "training-set", "--spine", spine, "--cut-off=cut", f"--with={group}:trips", "--wait", "--output=json")
+        "training-set", "--spine", spine, "--cut-off=cut", f"--with={group}:trips", "--output=json")
     trips = [json.loads(line).get("trips") for line in lines.splitlines()]
     return [trips[first:first + len(days)] for first in range(0, len(trips), len(days))]
 
@@ -58,7 +58,7 @@ def known_then(cluster, group, record, moments, *flags):
     rows = ", ".join(f"({record}, {index}, CAST('{moment}' AS timestamp))" for index, moment in enumerate(moments))
     spine = f"SELECT * FROM (VALUES {rows}) AS labels (id, position, cut) ORDER BY position"
     lines = cluster.history.granary(
-        "training-set", "--spine", spine, "--cut-off=cut", f"--with={group}:trips", "--known-then", "--wait", "--output=json",
+        "training-set", "--spine", spine, "--cut-off=cut", f"--with={group}:trips", "--known-then", "--output=json",
         *flags)
     return [json.loads(line).get("trips") for line in lines.splitlines()]
 

@@ -137,8 +137,8 @@ def test_an_outage_is_reported_and_loses_nothing(store, lake):
             sentence = f"the object store refuses access: 403 Forbidden: address={store.endpoint} code=InvalidAccessKeyId"
             wait_until(lambda: [it["problem"] for it in lake.status()["problems"]] == [sentence], 60, sentence)
         wait_until(lambda: lake.metric("granary_compactor_lag_events") > 0, 30, "a lag in the metrics")
-        for query in (["sql", "SELECT 1"], ["training-set", "--spine=SELECT 1 AS user_id, now() AS at", "--cut-off=at", "--with=s3-outage"]):
-            command = [str(binary()), *query, "--wait", "--timeout=5s", "--endpoint", lake.endpoint]
+        for query in (["sql", "SELECT 1", "--wait"], ["training-set", "--spine=SELECT 1 AS user_id, now() AS at", "--cut-off=at", "--with=s3-outage"]):
+            command = [str(binary()), *query, "--timeout=5s", "--endpoint", lake.endpoint]
             late = subprocess.run(command, capture_output=True, text=True, timeout=60)
             assert late.returncode == 4 and re.search(r"\d events are pending \(shard \d+: ", late.stderr), late
     finally:

@@ -50,7 +50,7 @@ def write(server, name, rows, how="load"):
 
 
 def save_set(server, service, name, spine):
-    server.granary("training-set", "--spine", spine, "--cut-off=cut", f"--service={service}", f"--name={name}", "--wait",
+    server.granary("training-set", "--spine", spine, "--cut-off=cut", f"--service={service}", f"--name={name}",
                    "--to", server.data_dir.parent / f"{name}-set.parquet")
 
 

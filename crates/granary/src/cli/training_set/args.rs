@@ -63,9 +63,6 @@ pub(crate) struct TrainingSetArgs {
     pub(super) pin: bool,
     #[command(flatten)]
     pub(crate) result: ResultArgs,
-    /// First wait until the offline store has all writes that were acknowledged before. This is the default
-    #[arg(long, conflicts_with = "no_wait")]
-    wait: bool,
     /// Join what the offline store has now, which may lack the latest writes
     #[arg(long)]
     pub(super) no_wait: bool,
