@@ -10,7 +10,7 @@ use granary_catalog::CatalogView;
 use granary_proto::internal::Fence;
 use granary_types::{Error, ErrorKind, FeatureGroup, SchemaVersion};
 
-use crate::{PutCommand, Router};
+use crate::Router;
 
 impl Router {
     /// Returns what `find` finds in this router's catalog. If that is an error, brings the catalog up to date and calls
@@ -57,18 +57,6 @@ impl Router {
         Ok(())
     }
 
-    /// Brings the catalog up to date if it lacks a name in these puts.
-    ///
-    /// # Errors
-    /// `Unavailable` if that failed. Then check with [`Self::knows_names`] which puts can continue.
-    pub(crate) async fn learn_names<T: AsRef<str>>(&self, commands: &[PutCommand<T>]) -> Result<(), Error> {
-        let view = self.context.view();
-        if commands.iter().all(|command| knows_names(&view, command)) {
-            return Ok(());
-        }
-        self.sync_catalog(commands.iter().filter_map(|command| command.timeout).min()).await
-    }
-
     /// Brings the catalog up to date if a client knows a newer schema of `group`, in which a name may belong to another
     /// feature.
     ///
@@ -77,11 +65,6 @@ impl Router {
     pub async fn learn_schema(&self, group: &str, version: SchemaVersion) -> Result<(), Error> {
         let is_behind = self.context.view().group(group).is_some_and(|known| known.schema.version < version);
         if is_behind { self.sync_catalog(None).await } else { Ok(()) }
-    }
-
-    /// Whether this router's catalog has the feature group and the features that a put names.
-    pub(crate) fn knows_names<T: AsRef<str>>(&self, command: &PutCommand<T>) -> bool {
-        knows_names(&self.context.view(), command)
     }
 
     /// Waits until the catalog has every change that was acknowledged before this call.
@@ -126,16 +109,6 @@ pub(crate) fn check_serving(view: &CatalogView) -> Result<(), Error> {
 /// The current version of a view, if `name` has no version.
 fn unpinned_view<'a>(catalog: &'a CatalogView, name: &str) -> Option<&'a Arc<FeatureGroup>> {
     catalog.group(name).filter(|group| group.view_version.is_some() && group.name == name)
-}
-
-fn knows_names<T: AsRef<str>>(view: &CatalogView, command: &PutCommand<T>) -> bool {
-    let Some(group) = view.group(command.group.as_ref()) else { return false };
-    let mut last = None;
-    command.values.iter().all(|(name, _)| {
-        let feature = group.schema.by_name_after(last, name.as_ref());
-        last = feature.map(|feature| feature.ordinal);
-        feature.is_some()
-    })
 }
 
 /// The feature group `name`.

@@ -2,14 +2,13 @@
 //! features.
 
 pub(crate) mod computed;
-pub(crate) mod consistency;
 pub(crate) mod features;
 mod key_names;
 pub(crate) mod list;
+pub(crate) mod online_state;
 pub(crate) mod record;
 mod response_size;
 pub(crate) mod served_version;
-pub(crate) mod session;
 pub(crate) mod tensor;
 mod views;
 

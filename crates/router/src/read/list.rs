@@ -23,8 +23,8 @@ use granary_types::{Epoch, Error, ErrorKind, FeatureGroup, FeatureGroupId, Shard
 
 use crate::attempts::Attempts;
 use crate::batching::shard_service;
-use crate::read::session::checksum;
 use crate::read::{GroupProjection, resolve_projection};
+use crate::session::checksum;
 use crate::write::outcome::WRONG_SHARD;
 use crate::{OnlineRecord, Router};
 

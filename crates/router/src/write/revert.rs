@@ -1,18 +1,15 @@
-//! The reads and writes of a revert (`docs/internals/adr/0033-revert.md`).
+//! The writes of a revert (`docs/internals/adr/0033-revert.md`).
 
 use std::sync::Arc;
 
 use granary_auth::{Action, Resource};
 use granary_proto::convert::write_to_wire;
-use granary_proto::internal::{OnlineRevert, Projection, RowResult, row_result};
-use granary_row::RowView;
+use granary_proto::internal::OnlineRevert;
 use granary_types::record::RawValue;
-use granary_types::{Error, EventTime, FeatureGroup, Targets, Ttl, Version, WriteId, WriteKind, WriteStamp};
+use granary_types::{Error, FeatureGroup, Targets, Ttl, Version, WriteId, WriteKind, WriteStamp};
 
-use crate::read::record::expiry_of;
-use crate::read::{BatchRead, GroupProjection, RequestedKey};
 use crate::write::encoded_record::EncodedRecord;
-use crate::{Consistency, Router, WriteClass};
+use crate::{Router, WriteClass};
 
 /// A write of a revert.
 #[derive(Debug, Clone, PartialEq)]
@@ -59,77 +56,7 @@ pub enum RevertTarget {
     },
 }
 
-/// Where the online value of a record has come from.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct OnlineState {
-    /// The version of the put or soft delete that the record has, even if it has expired.
-    pub version: Option<Version>,
-    /// Whether reads return the record: it is neither deleted nor has expired.
-    pub is_served: bool,
-    /// The last hard delete that the record remembers.
-    pub hard_delete: Option<Version>,
-    /// The hard deletes before the last one, which still count because they have newer event times.
-    pub earlier_deletes: Vec<Version>,
-    /// The stamp of the hard delete with the newest event time, which outranks the older rows of merges.
-    pub newest_delete_stamp: Option<WriteStamp>,
-    /// When a revert has last changed the record, unless there was a hard delete since.
-    pub reverted_at: Option<WriteStamp>,
-    /// The stamp of the last change; zero if the online store has never had the record.
-    pub changed_at: WriteStamp,
-}
-
-impl OnlineState {
-    /// All hard deletes that the record remembers. Any of them may have gone to the online store alone.
-    pub fn hard_deletes(&self) -> impl Iterator<Item = Version> {
-        self.earlier_deletes.iter().copied().chain(self.hard_delete)
-    }
-
-    fn of(read: &RowResult, now_us: i64) -> Result<Self, Error> {
-        let event_time = EventTime::from_parts(read.event_seconds, read.event_nanos)?;
-        let stamp = WriteStamp(read.origin.unwrap_or(read.stamp));
-        let reset = WriteStamp(read.reset);
-        let mut deletes = Vec::new();
-        for delete in &read.hard_deletes {
-            let event_time = EventTime::from_parts(delete.event_seconds, delete.event_nanos)?;
-            deletes.push(Version { event_time, stamp: WriteStamp(delete.stamp) });
-        }
-        let is_served = read.status() == row_result::Status::Found
-            && expiry_of(&RowView::open(&read.row)?, event_time).is_none_or(|expiry| expiry.micros() >= now_us);
-        Ok(Self {
-            version: (read.stamp > 0).then_some(Version { event_time, stamp }),
-            is_served,
-            hard_delete: deletes.pop(),
-            earlier_deletes: deletes,
-            newest_delete_stamp: read.hard_deletes.first().map(|delete| WriteStamp(delete.stamp)),
-            reverted_at: read.reverted.then_some(reset),
-            changed_at: WriteStamp(read.stamp.max(read.reset)),
-        })
-    }
-}
-
 impl Router {
-    /// Reads where the online values of records have come from, in the order of `identifiers`. Linearizable.
-    ///
-    /// # Errors
-    /// `Forbidden` without the permission to read the group's history; `Overloaded`; `Unavailable`.
-    pub async fn online_states(
-        &self,
-        group: &Arc<FeatureGroup>,
-        identifiers: &[String],
-    ) -> Result<Vec<OnlineState>, Error> {
-        self.caller.authorize(Action::ReadHistory, Resource::Group(group))?;
-        let _permit = self.context.admit_keys(identifiers.len())?;
-        let mut batch = BatchRead::new(self, Consistency::Linearizable);
-        let projection = Some(Arc::new(Projection { ordinals: vec![group.record_identifier.0.into()] }));
-        batch.add_entry(Some(GroupProjection { group: Arc::clone(group), projection, named: None }));
-        for (index, key) in RequestedKey::all(identifiers, Some(group)).enumerate() {
-            batch.add(0, index, key);
-        }
-        batch.run(self, None).await?;
-        let now_us = self.context.runtime.now_micros();
-        batch.results().map(|(.., read)| OnlineState::of(&read?, now_us)).collect()
-    }
-
     /// Makes a write of a revert. Expectations do not apply to it. Quotas are charged, but refuse nothing.
     ///
     /// # Errors

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use granary_auth::{Action, Resource};
+use granary_catalog::CatalogView;
 use granary_placement::slot_of;
 use granary_row::RowView;
 use granary_types::expectation::Observed;
@@ -18,6 +19,23 @@ use crate::write::kept_features::{FeatureRights, check_not_in_future};
 use crate::{DeleteCommand, PutCommand, Router};
 
 impl Router {
+    /// Brings the catalog up to date if it lacks a name in these puts.
+    ///
+    /// # Errors
+    /// `Unavailable` if that failed. Then check with [`Self::knows_names`] which puts can continue.
+    pub(super) async fn learn_names<T: AsRef<str>>(&self, commands: &[PutCommand<T>]) -> Result<(), Error> {
+        let view = self.context.view();
+        if commands.iter().all(|command| knows_names(&view, command)) {
+            return Ok(());
+        }
+        self.sync_catalog(commands.iter().filter_map(|command| command.timeout).min()).await
+    }
+
+    /// Whether this router's catalog has the feature group and the features that a put names.
+    pub(super) fn knows_names<T: AsRef<str>>(&self, command: &PutCommand<T>) -> bool {
+        knows_names(&self.context.view(), command)
+    }
+
     /// Converts a put into a write. The caller needs `action` in addition to `PutRecord`.
     ///
     /// # Errors
@@ -131,6 +149,16 @@ impl Router {
         }
         write
     }
+}
+
+fn knows_names<T: AsRef<str>>(view: &CatalogView, command: &PutCommand<T>) -> bool {
+    let Some(group) = view.group(command.group.as_ref()) else { return false };
+    let mut last = None;
+    command.values.iter().all(|(name, _)| {
+        let feature = group.schema.by_name_after(last, name.as_ref());
+        last = feature.map(|feature| feature.ordinal);
+        feature.is_some()
+    })
 }
 
 /// The stores that a write goes to: the requested ones, or all that the group has.
