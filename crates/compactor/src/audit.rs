@@ -15,7 +15,7 @@ use tokio::sync::watch;
 
 use crate::metadata::MetadataPublisher;
 use crate::tables::FailingTables;
-use crate::trim_watermarks::TrimWatermarks;
+use crate::trim_points::TrimPoints;
 use crate::{Error, Settings};
 
 /// The task that audits one table after the other.
@@ -24,7 +24,7 @@ pub(crate) struct Auditor {
     pub(crate) runtime: Runtime,
     pub(crate) catalog: watch::Receiver<Arc<CatalogView>>,
     pub(crate) warehouse: Arc<Warehouse>,
-    pub(crate) watermarks: TrimWatermarks,
+    pub(crate) trim_points: TrimPoints,
     pub(crate) failing: FailingTables,
     pub(crate) publisher: Arc<MetadataPublisher>,
     pub(crate) settings: Settings,
@@ -43,7 +43,7 @@ impl Auditor {
         let (mut schedule, mut audited) = (AuditSchedule::default(), BTreeMap::new());
         loop {
             self.runtime.sleep(self.settings.audit_interval).await;
-            let mut groups = self.watermarks.groups();
+            let mut groups = self.trim_points.groups();
             groups.extend(self.catalog.borrow().warehouse.iter().flat_map(|warehouse| warehouse.witnesses.keys()));
             let Some(id) = schedule.next_group(&groups, &self.failing) else { continue };
             let known = audited.remove(&id);
@@ -74,18 +74,18 @@ impl Auditor {
     /// [`Error::DataLoss`], [`Error::Table`].
     async fn audit(&self, group: &Arc<FeatureGroup>, known: Option<AuditedTable>) -> Result<AuditedTable, Error> {
         let failed = |source| Error::Table { group: group.id, source };
-        let watermarks = self.watermarks.of_group(group.id);
+        let trim_points = self.trim_points.of_group(group.id);
         let log = self.warehouse.log_segment(group).await.map_err(failed)?;
         let is_unchanged = known.as_ref().is_some_and(|known| known.log == log);
         let mut table = match known.filter(|known| log.extends(&known.log)) {
             Some(known) => known.table,
-            None if watermarks.is_empty() => {
+            None if trim_points.is_empty() => {
                 let table = self.warehouse.existing_table(group).await.map_err(failed)?;
                 table.ok_or_else(|| failed(granary_offline_store::Error::ChangesLost { group: group.name.clone() }))?
             }
-            None => open_existing(&self.warehouse, group, &watermarks).await?,
+            None => open_existing(&self.warehouse, group, &trim_points).await?,
         };
-        check_history(&mut table, &watermarks).await?;
+        check_history(&mut table, &trim_points).await?;
         if !is_unchanged {
             self.warehouse.check_witness(group, Some(&table)).await.map_err(failed)?;
         }
@@ -121,33 +121,36 @@ impl AuditSchedule {
     }
 }
 
-/// Opens a table that must exist, because its group has watermarks.
+/// Opens a table that must exist, because its group has trim points.
 ///
 /// # Errors
 /// [`Error::DataLoss`] if it does not exist, [`Error::Table`].
 pub(crate) async fn open_existing(
     warehouse: &Warehouse,
     group: &Arc<FeatureGroup>,
-    watermarks: &BTreeMap<StreamId, u64>,
+    trim_points: &BTreeMap<StreamId, u64>,
 ) -> Result<OfflineTable, Error> {
     let failed = |source| Error::Table { group: group.id, source };
     if let Some(table) = warehouse.existing_table(group).await.map_err(failed)? {
         return Ok(table);
     }
     let location = warehouse.table_url(group).map_err(failed)?.to_string();
-    let (stream, trimmed) = watermarks.first_key_value().expect("a group with watermarks");
+    let (stream, trimmed) = trim_points.first_key_value().expect("a group with trim points");
     Err(Error::DataLoss { group: group.id, location, stream: *stream, offset: 0, trimmed: *trimmed })
 }
 
-/// Checks that the table's offsets have reached the watermarks.
+/// Checks that the table's offsets have reached the trim points.
 ///
 /// # Errors
 /// [`Error::DataLoss`] if one has not, [`Error::Table`].
-pub(crate) async fn check_history(table: &mut OfflineTable, watermarks: &BTreeMap<StreamId, u64>) -> Result<(), Error> {
+pub(crate) async fn check_history(
+    table: &mut OfflineTable,
+    trim_points: &BTreeMap<StreamId, u64>,
+) -> Result<(), Error> {
     let group = table.group().id;
-    let streams: Vec<StreamId> = watermarks.keys().copied().collect();
+    let streams: Vec<StreamId> = trim_points.keys().copied().collect();
     let offsets = table.offsets(&streams).await.map_err(|source| Error::Table { group, source })?;
-    for (stream, trimmed) in watermarks {
+    for (stream, trimmed) in trim_points {
         let offset = offsets[stream];
         if offset < *trimmed {
             let location = table.url().to_string();

@@ -21,7 +21,7 @@ pub(crate) struct TableBatch {
     /// Rows of all streams.
     pub(crate) rows: Vec<OfflineRow>,
     /// The offsets that the table must have reached already, by stream.
-    pub(crate) watermarks: BTreeMap<StreamId, u64>,
+    pub(crate) trim_points: BTreeMap<StreamId, u64>,
 }
 
 impl TableBatch {
@@ -72,15 +72,15 @@ impl TableWriter {
         let mut table = match runtime.run_outside_simulation(refreshed(table)).await.map_err(failed)? {
             Some(table) => table,
             // A table that existed must not start again empty.
-            None if batch.watermarks.is_empty() => {
+            None if batch.trim_points.is_empty() => {
                 runtime.run_outside_simulation(self.warehouse.table(&batch.group)).await.map_err(failed)?
             }
             None => {
-                let opened = open_existing(&self.warehouse, &batch.group, &batch.watermarks);
+                let opened = open_existing(&self.warehouse, &batch.group, &batch.trim_points);
                 runtime.run_outside_simulation(opened).await?
             }
         };
-        runtime.run_outside_simulation(check_history(&mut table, &batch.watermarks)).await?;
+        runtime.run_outside_simulation(check_history(&mut table, &batch.trim_points)).await?;
         runtime.run_outside_simulation(table.evolve_schema(&batch.group)).await.map_err(failed)?;
         let last_events = batch.last_events();
         let streams: Vec<StreamId> = last_events.keys().copied().collect();

@@ -22,7 +22,7 @@ use crate::Error;
 use crate::metadata::MetadataPublisher;
 use crate::metrics::{EXTERNAL_FILE_OUTCOMES, Metrics};
 use crate::tables::{FailingTables, refreshed};
-use crate::trim_watermarks::TrimWatermarks;
+use crate::trim_points::TrimPoints;
 
 /// The most refused files, and the most removed files, that the log names for one scan.
 const LOGGED_FILES_MAX: usize = 20;
@@ -38,7 +38,7 @@ pub(crate) struct FileImporter {
     pub(crate) runtime: Runtime,
     pub(crate) catalog: watch::Receiver<Arc<CatalogView>>,
     pub(crate) warehouse: Arc<Warehouse>,
-    pub(crate) watermarks: TrimWatermarks,
+    pub(crate) trim_points: TrimPoints,
     pub(crate) publisher: Arc<MetadataPublisher>,
     pub(crate) failing: FailingTables,
     pub(crate) metrics: Metrics,
@@ -152,7 +152,7 @@ impl FileImporter {
         state: &mut ScanState,
         channels: &ChannelPool,
     ) {
-        let may_create = self.watermarks.is_untrimmed(group.id, catalog.shards().iter().map(|shard| shard.stream));
+        let may_create = self.trim_points.is_untrimmed(group.id, catalog.shards().iter().map(|shard| shard.stream));
         let (table, rejected) = (state.open_tables.remove(&group.id), state.rejected.entry(group.id).or_default());
         let import = self.import(table, group, may_create, rejected, channels);
         match self.runtime.run_outside_simulation(import).await {

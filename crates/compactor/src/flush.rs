@@ -17,7 +17,7 @@ use crate::commit::{CommittedBatch, TableBatch, TableWriter};
 use crate::decode::{BlockedEvent, DecodedEvents, decode};
 use crate::failpoint::Failpoint;
 use crate::tables::Tables;
-use crate::trim_watermarks::TrimWatermarks;
+use crate::trim_points::TrimPoints;
 
 /// The result of a flush for one stream.
 #[derive(Debug)]
@@ -49,7 +49,7 @@ pub(crate) async fn flush(
             }
         }
     }
-    let (streams, batches) = split_by_table(decoded, &tables.watermarks);
+    let (streams, batches) = split_by_table(decoded, &tables.trim_points);
     let (committed, mut held) = commit_all(batches, tables, writer).await;
     // If the object store is away, no key is at fault, and all groups may use the whole change log.
     if !held.is_empty() && (!catalog.membership().is_formed() || writer.warehouse.read_owner().await.is_err()) {
@@ -92,7 +92,7 @@ struct FlushedStream {
 /// Regroups events from streams to tables.
 fn split_by_table(
     decoded: Vec<DecodedEvents>,
-    watermarks: &TrimWatermarks,
+    trim_points: &TrimPoints,
 ) -> (Vec<FlushedStream>, BTreeMap<FeatureGroupId, TableBatch>) {
     let mut batches: BTreeMap<FeatureGroupId, TableBatch> = BTreeMap::new();
     let mut streams = Vec::with_capacity(decoded.len());
@@ -103,7 +103,7 @@ fn split_by_table(
             let batch = batches.entry(id).or_insert_with(|| TableBatch {
                 group: group.group.clone(),
                 rows: Vec::new(),
-                watermarks: watermarks.of_group(id),
+                trim_points: trim_points.of_group(id),
             });
             batch.rows.extend(group.rows);
         }

@@ -56,7 +56,7 @@ mod statistics;
 mod table_creator;
 mod table_queue;
 mod tables;
-mod trim_watermarks;
+mod trim_points;
 
 pub use backup::{backup_repository, backup_settings, check_kms_keys};
 pub use decode::decode_known;

@@ -20,7 +20,7 @@ use crate::audit::check_history;
 use crate::change_log_reader::ChangeLogReader;
 use crate::metadata::MetadataPublisher;
 use crate::metrics::Metrics;
-use crate::trim_watermarks::TrimWatermarks;
+use crate::trim_points::TrimPoints;
 use crate::{Error, Settings};
 
 /// A vacuum lists all files of a table, so only the first of this many rounds has one.
@@ -85,8 +85,8 @@ impl TableMaintainer {
     async fn maintain_all(&self, is_wanted: impl Fn(&FeatureGroup) -> bool, vacuums: bool) {
         let catalog = self.catalog.borrow().clone();
         // Without them, a table that has lost history would not be recognised.
-        let watermarks = match read_watermarks(&self.runtime, &catalog, self.settings.call_timeout).await {
-            Ok(watermarks) => watermarks,
+        let trim_points = match read_trim_points(&self.runtime, &catalog, self.settings.call_timeout).await {
+            Ok(trim_points) => trim_points,
             Err(error) => return self.failed("all", &error),
         };
         // The retention also holds for the table of a deleted group, which gets no new files.
@@ -95,7 +95,8 @@ impl TableMaintainer {
         let groups =
             catalog.groups_with_versions().chain(kept).filter(|group| group.offline.is_some() && is_wanted(group));
         for group in groups.cloned().collect::<Vec<_>>() {
-            if let Err(error) = self.runtime.run_outside_simulation(self.maintain(&group, &watermarks, vacuums)).await {
+            if let Err(error) = self.runtime.run_outside_simulation(self.maintain(&group, &trim_points, vacuums)).await
+            {
                 self.failed(&group.short_reference(), &error);
             }
         }
@@ -106,13 +107,13 @@ impl TableMaintainer {
         tracing::warn!(group, error = with_causes(error), "maintain offline table, retrying in the next round");
     }
 
-    async fn maintain(&self, group: &FeatureGroup, watermarks: &TrimWatermarks, vacuums: bool) -> Result<(), Error> {
+    async fn maintain(&self, group: &FeatureGroup, trim_points: &TrimPoints, vacuums: bool) -> Result<(), Error> {
         let failed = |source| Error::Table { group: group.id, source };
         let Some(mut table) = self.warehouse.existing_table(group).await.map_err(failed)? else { return Ok(()) };
         if group.status != FeatureGroupStatus::Created && table.retention().map_err(failed)?.is_none() {
             return Ok(());
         }
-        check_history(&mut table, &watermarks.of_group(group.id)).await?;
+        check_history(&mut table, &trim_points.of_group(group.id)).await?;
         let maintained = self.change(&mut table, vacuums).await;
         self.publisher.queue(&table);
         maintained.map_err(failed)
@@ -137,15 +138,15 @@ impl TableMaintainer {
     }
 }
 
-/// Reads the watermarks from one replica of each shard. A replica that lags has lower watermarks.
-async fn read_watermarks(
+/// Reads the trim points from one replica of each shard. A replica that lags has lower trim points.
+async fn read_trim_points(
     runtime: &Runtime,
     catalog: &Arc<CatalogView>,
     call_timeout: Duration,
-) -> Result<TrimWatermarks, Error> {
+) -> Result<TrimPoints, Error> {
     let (_catalog, view) = watch::channel(Arc::clone(catalog));
     let reader = ChangeLogReader::new(runtime, view, call_timeout);
-    let watermarks = TrimWatermarks::default();
+    let trim_points = TrimPoints::default();
     for shard in catalog.shards() {
         let stream = shard.stream;
         // No sequence number is higher, so the response has no events.
@@ -153,7 +154,7 @@ async fn read_watermarks(
         let request = ReadSegmentsRequest { shard: shard.id.0, after_sequence, ..Default::default() };
         let response = reader.read_segments(request).await;
         let response = response.map_err(|source| Error::ReadChangeLog { stream, source })?;
-        watermarks.record(stream, &response);
+        trim_points.record(stream, &response);
     }
-    Ok(watermarks)
+    Ok(trim_points)
 }

@@ -237,7 +237,7 @@ impl Compactor {
                 shard: consumer.shard.0,
                 after_sequence: consumer.position(),
                 max_bytes: u32::try_from(share - consumer.buffered_bytes()).unwrap_or(u32::MAX),
-                trimmed_groups_after: self.tables.watermarks.complete_until(stream),
+                trimmed_groups_after: self.tables.trim_points.complete_until(stream),
                 failing_tables: Some(internal::FailingTables { lines: self.tables.failing.lines() }),
             };
             let read = self.reader.read_segments(request);
@@ -272,7 +272,7 @@ impl Compactor {
         let consumer = self.consumers.get_mut(&stream).expect("only streams with a consumer are read");
         let response = result.map_err(|source| Error::ReadChangeLog { stream, source })?;
         consumer.check_stream(&response)?;
-        self.tables.watermarks.record(stream, &response);
+        self.tables.trim_points.record(stream, &response);
         consumer.receive(response, now)
     }
 
@@ -408,7 +408,7 @@ fn table_tasks(
         runtime: runtime.clone(),
         catalog: catalog.clone(),
         warehouse: warehouse.clone(),
-        watermarks: tables.watermarks.clone(),
+        trim_points: tables.trim_points.clone(),
         publisher: publisher.clone(),
         backoff: settings.backoff(),
     };
@@ -416,7 +416,7 @@ fn table_tasks(
         runtime: runtime.clone(),
         catalog: catalog.clone(),
         warehouse: warehouse.clone(),
-        watermarks: tables.watermarks.clone(),
+        trim_points: tables.trim_points.clone(),
         publisher: publisher.clone(),
         failing: tables.failing.clone(),
         metrics: metrics.clone(),
@@ -436,7 +436,7 @@ fn table_tasks(
         runtime: runtime.clone(),
         catalog: catalog.clone(),
         warehouse: warehouse.clone(),
-        watermarks: tables.watermarks.clone(),
+        trim_points: tables.trim_points.clone(),
         failing: tables.failing.clone(),
         publisher: publisher.clone(),
         settings: settings.clone(),

@@ -12,7 +12,7 @@ use granary_types::{FeatureGroup, FeatureGroupId, FeatureGroupStatus, with_cause
 use tokio::sync::watch;
 
 use crate::metadata::MetadataPublisher;
-use crate::trim_watermarks::TrimWatermarks;
+use crate::trim_points::TrimPoints;
 
 /// The task that creates tables.
 #[derive(Debug)]
@@ -20,7 +20,7 @@ pub(crate) struct TableCreator {
     pub(crate) runtime: Runtime,
     pub(crate) catalog: watch::Receiver<Arc<CatalogView>>,
     pub(crate) warehouse: Arc<Warehouse>,
-    pub(crate) watermarks: TrimWatermarks,
+    pub(crate) trim_points: TrimPoints,
     pub(crate) publisher: Arc<MetadataPublisher>,
     /// Pauses while there is a table that could not be created.
     pub(crate) backoff: Backoff,
@@ -59,7 +59,7 @@ impl TableCreator {
     /// Returns whether the group's table exists now.
     async fn create(&self, catalog: &CatalogView, group: &FeatureGroup) -> bool {
         // A table that may have been lost must not start again empty.
-        let may_create = self.watermarks.is_untrimmed(group.id, catalog.shards().iter().map(|shard| shard.stream));
+        let may_create = self.trim_points.is_untrimmed(group.id, catalog.shards().iter().map(|shard| shard.stream));
         match self.runtime.run_outside_simulation(self.open_or_create(group, may_create)).await {
             Ok(exists) => exists,
             Err(error) => {

@@ -1,4 +1,4 @@
-//! The state of the offline tables: open handles, trim watermarks, and tables that fail.
+//! The state of the offline tables: open handles, trim points, and tables that fail.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
@@ -12,12 +12,12 @@ use tokio::time::Instant;
 use crate::Error;
 use crate::metadata::MetadataPublisher;
 use crate::metrics::Metrics;
-use crate::trim_watermarks::TrimWatermarks;
+use crate::trim_points::TrimPoints;
 
 /// The state of all tables, with an LRU cache of open handles.
 #[derive(Debug)]
 pub(crate) struct Tables {
-    pub(crate) watermarks: TrimWatermarks,
+    pub(crate) trim_points: TrimPoints,
     pub(crate) failing: FailingTables,
     publisher: Arc<MetadataPublisher>,
     /// The handles, each with the number of its last use.
@@ -29,7 +29,7 @@ pub(crate) struct Tables {
 impl Tables {
     pub(crate) fn new(publisher: Arc<MetadataPublisher>, metrics: &Metrics, open_max: usize) -> Self {
         let failing = FailingTables { tables: Arc::default(), not_imported: Arc::default(), metrics: metrics.clone() };
-        Self { watermarks: TrimWatermarks::default(), failing, publisher, open: HashMap::new(), open_max, uses: 0 }
+        Self { trim_points: TrimPoints::default(), failing, publisher, open: HashMap::new(), open_max, uses: 0 }
     }
 
     /// Takes the open handle of a group's table out of the cache. A table that fails has none: its handle would not
