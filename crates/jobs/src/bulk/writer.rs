@@ -11,7 +11,6 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use granary_auth::{Action, Caller, Resource};
-use granary_catalog::BULK_LOADS_VERSION;
 use granary_offline_store::OfflineTable;
 use granary_placement::SLOT_COUNT;
 use granary_proto::internal::shard_client::ShardClient;
@@ -170,7 +169,7 @@ impl<'a> BulkWriter<'a> {
             let (shards, newer) = (self.by_shard(slots.clone())?.into_iter(), [later, endings.as_ref()]);
             let calls = shards.map(|(shard, slots)| self.write_shard(shard, slots, rows, newer)).collect();
             let written = self.run_all(calls).await;
-            let is_in_doubt = self.last_replies.lock().values().any(|reply| reply.status() == Status::BeforeWatermark);
+            let is_in_doubt = self.last_replies.lock().values().any(|reply| reply.status() == Status::BeforeFloor);
             if !is_in_doubt || reads == ENDINGS_READS_MAX {
                 *self.endings.lock() = endings;
                 return Ok(written?.into_iter().sum());
@@ -349,9 +348,7 @@ impl<'a> BulkWriter<'a> {
         let deleted = || ApiError::new(ErrorKind::NotFound, format!("feature group {:?} was deleted", group.name));
         let present = self.context.catalog.borrow().group(&group.reference()).filter(|it| it.id == group.id).cloned();
         Self::authorize(&self.job.caller, &present.ok_or_else(deleted)?)?;
-        if self.context.catalog.borrow().membership().cluster_version < BULK_LOADS_VERSION {
-            return Err(ApiError::new(ErrorKind::Unavailable, "loads need a newer cluster version: upgrade all nodes"));
-        }
+        self.context.catalog.borrow().membership().check_formed("loads")?;
         let call = |channel: Channel| async move {
             let request = ShardLoadRequest { shard: shard.0, piece: Some(piece.clone()) };
             match ShardClient::new(channel).load(request).await?.into_inner().result {
@@ -373,7 +370,7 @@ impl<'a> BulkWriter<'a> {
             Ok(Status::Applied) => Ok(reply),
             Ok(Status::ReadOnly) => Err(read_only_error()),
             Ok(Status::GroupDeleted) => Err(deleted()),
-            Ok(Status::BeforeWatermark) => {
+            Ok(Status::BeforeFloor) => {
                 let message = "the shards forget deletes faster than the load reads them from the history: raise \
                                node.deleted_key_retention";
                 Err(ApiError::new(ErrorKind::Conflict, message))
