@@ -1,4 +1,4 @@
-//! Measures the storage engines: load, overwrite, get, scan, close and open.
+//! Measures the storage engine: load, overwrite, get, scan, close and open.
 //!
 //! Run it with `cargo bench -p granary-benches --bench engines`; `GRANARY_BENCH_ROWS` sets the number of rows. It does
 //! not use criterion: each phase changes the state for the next one, so each is timed once, over many operations.
@@ -24,16 +24,14 @@ const CACHE_BYTES: u64 = 256 << 20;
 fn main() {
     let rows = std::env::var("GRANARY_BENCH_ROWS").ok().and_then(|rows| rows.parse().ok()).unwrap_or(ROWS);
     println!("{rows} rows of {VALUE_LEN} bytes, cache {} MiB", CACHE_BYTES >> 20);
-    println!("| engine | load | overwrite | get, 1 thread | 2 threads | scan | size | close | open |");
-    println!("|---|---|---|---|---|---|---|---|---|");
-    run("sled", rows, &|dir| {
-        let settings = granary_store_sled::Settings { cache_capacity_bytes: CACHE_BYTES, ..Default::default() };
-        granary_store_sled::open(dir, &settings).expect("opens")
-    });
-    run("fjall", rows, &|dir| {
-        let settings = granary_store_fjall::Settings { cache_capacity_bytes: CACHE_BYTES, ..Default::default() };
-        granary_store_fjall::open(dir, &settings).expect("opens")
-    });
+    println!("| load | overwrite | get, 1 thread | 2 threads | scan | size | close | open |");
+    println!("|---|---|---|---|---|---|---|---|");
+    run(rows);
+}
+
+fn open(dir: &Path) -> OpenedEngine {
+    let settings = granary_store_sled::Settings { cache_capacity_bytes: CACHE_BYTES, ..Default::default() };
+    granary_store_sled::open(dir, &settings).expect("opens")
 }
 
 fn key(number: u64) -> Bytes {
@@ -74,9 +72,9 @@ fn rate(count: u64, took: Duration) -> String {
     format!("{:.0} k/s", count as f64 / took.as_secs_f64() / 1_000.0)
 }
 
-fn run(name: &str, rows: u64, open: &dyn Fn(&Path) -> OpenedEngine) {
+fn run(rows: u64) {
     let temp = tempfile::tempdir().expect("temp dir");
-    let dir = temp.path().join(name);
+    let dir = temp.path().join("sled");
     let engine: Arc<dyn Engine> = open(&dir).engine;
     let tree = engine.tree("bench").expect("opens");
     let load = timed(|| write(&*tree, rows, 0));
@@ -99,7 +97,7 @@ fn run(name: &str, rows: u64, open: &dyn Fn(&Path) -> OpenedEngine) {
     let reopen =
         timed(|| assert!(open(&dir).engine.tree("bench").expect("opens").get(&key(0)).expect("reads").is_some()));
     println!(
-        "| {name} | {} | {} | {} | {} | {} | {:.1} x | {} ms | {} ms |",
+        "| {} | {} | {} | {} | {} | {:.1} x | {} ms | {} ms |",
         rate(rows, load),
         rate(rows, overwrite),
         rate(GETS, one),

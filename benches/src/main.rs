@@ -83,7 +83,7 @@ struct Arguments {
     /// Another granary binary, such as one from before a change, to measure in turn and compare.
     #[arg(long, value_name = "GRANARY")]
     beside: Option<PathBuf>,
-    /// A setting of Granary, such as node.storage_engine=fjall; can be repeated.
+    /// A setting of Granary, such as cluster.shards=64; can be repeated.
     #[arg(long = "set", value_name = "KEY=VALUE")]
     settings: Vec<String>,
     /// A setting only for the binary of --beside, such as cluster.shards=64; can be repeated.

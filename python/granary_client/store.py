@@ -603,7 +603,7 @@ def dev(
     Args:
         data_dir: A directory that keeps the data for the next time. The default is a temporary one.
         time_zone: As in `connect`.
-        settings: Configuration keys, such as `{"node.storage_engine": "memory"}`. The server ignores the configuration
+        settings: Configuration keys, such as `{"query.memory_limit": "2GiB"}`. The server ignores the configuration
             in the variables GRANARY_CONFIG and GRANARY__*.
 
     Raises:

@@ -191,7 +191,7 @@ def test_client_with_a_wrong_key(cluster, fires):
 
 def test_too_little_memory(cluster, prometheus, fires, undo):
     """The node keeps all records in memory, and gets more than it has room for."""
-    cluster.restart("node-1", "memory.limit=128MiB", "node.storage_engine=memory")
+    cluster.restart("node-1", "memory.limit=128MiB", "node.sled_cache_bytes=4GiB")
     undo(cluster.restart, "node-1")
     cluster.wait_until_ready()
     cluster.create_group("ballast")

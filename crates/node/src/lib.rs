@@ -47,5 +47,5 @@ pub mod supervisor;
 pub use metrics::Metrics;
 pub use node::{Error, Node, Port};
 pub use services::authorization::Authorized;
-pub use settings::{EngineKind, Settings, Simulated};
+pub use settings::{Settings, Simulated};
 pub use stopped_node::StoppedNode;

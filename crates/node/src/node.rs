@@ -466,11 +466,8 @@ impl Start {
         let (cluster, node, registered_at) = (self.cluster, self.node, watch::Sender::new(0));
         let wait_until = runtime.instant() + CATALOG_WAIT_MAX;
         let minimum_version = MinimumVersion { registered_at: registered_at.subscribe(), wait_until };
-        let (orchestrator, engine) = (Arc::clone(&supervisor.orchestrator), settings.engine.name());
-        let metrics = Arc::clone(&self.metrics);
-        context
-            .set(ClusterContext { node, cluster, orchestrator, engine, metrics, minimum_version })
-            .expect("set once, here");
+        let (orchestrator, metrics) = (Arc::clone(&supervisor.orchestrator), Arc::clone(&self.metrics));
+        context.set(ClusterContext { node, cluster, orchestrator, metrics, minimum_version }).expect("set once, here");
         supervisor.consensus.start_heartbeats(cluster, Arc::clone(&peers), &settings.consensus, &runtime);
         let wrapping_key = identity.lock().wrapping_key();
         let registration = Registration {

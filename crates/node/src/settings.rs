@@ -9,33 +9,10 @@ use granary_encryption::WrappingKeys;
 use granary_runtime::MemoryUse;
 use granary_store::Engine;
 
-/// The storage engine of a node's replicas.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum EngineKind {
-    /// sled, on disk.
-    #[default]
-    Sled,
-    /// fjall, on disk.
-    Fjall,
-    /// In memory, for simulation and tests. It is filled from the SSTables at every start.
-    Memory,
-}
-
-impl EngineKind {
-    /// The name in the configuration, and of the engine's directory.
-    pub(crate) fn name(self) -> &'static str {
-        match self {
-            Self::Sled => "sled",
-            Self::Fjall => "fjall",
-            Self::Memory => "memory",
-        }
-    }
-}
-
 /// The storage of a simulated node, instead of files. It outlives the node and loses in a crash what was not synced.
 #[derive(Debug, Clone)]
 pub struct Simulated {
-    /// The storage engine, instead of the one that [`Settings::engine`] names.
+    /// The storage engine, instead of sled.
     pub engine: Arc<dyn Engine>,
     /// The disk of the Raft log.
     pub logs: MemoryDisk,
@@ -68,14 +45,12 @@ pub struct Settings {
     pub node_lost_after: Duration,
     /// The most moves of replicas in progress in the whole cluster. Repairs do not wait for other moves.
     pub moves_max: usize,
-    /// The storage engine.
-    pub engine: EngineKind,
+    /// Only for tests: keeps the rows in memory instead of in sled, and fills them from the SSTables at every start.
+    pub is_engine_in_memory: bool,
     /// Only set for a node in a simulation.
     pub simulated: Option<Simulated>,
     /// The size of sled's page cache, for the whole node.
     pub sled_cache_bytes: u64,
-    /// The size of fjall's block cache and memtables, for the whole node.
-    pub fjall_cache_bytes: u64,
     /// Settings of the replicas' stores, which share the memory that they name.
     pub shard: granary_online_store::Settings,
     /// The memory of the Raft log, in bytes.
@@ -137,10 +112,9 @@ impl Settings {
             machine: String::new(),
             node_lost_after: Duration::from_secs(300),
             moves_max: 4,
-            engine: EngineKind::default(),
+            is_engine_in_memory: false,
             simulated: None,
             sled_cache_bytes: 256 << 20,
-            fjall_cache_bytes: 256 << 20,
             shard: granary_online_store::Settings::default(),
             raft_log_memory_bytes: 32 << 20,
             write_ids_bytes: 128 << 20,

@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use granary_node::{EngineKind, Node, Settings};
+use granary_node::{Node, Settings};
 use granary_proto::convert::u128_to_wire;
 use granary_proto::internal::meta_client::MetaClient;
 use granary_proto::internal::{self, meta_command, meta_reply};
@@ -35,7 +35,7 @@ async fn process() {
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("binds");
     let address = listener.local_addr().expect("bound").to_string();
     let mut settings = Settings::new(dir, address.clone(), vec![address.clone()]);
-    settings.engine = EngineKind::Memory;
+    settings.is_engine_in_memory = true;
     (settings.shards, settings.replicas) = (1, 1);
     let raft = &mut settings.consensus;
     (raft.heartbeat_ms, raft.election_min_ms, raft.election_max_ms) = (50, 200, 400);

@@ -18,8 +18,6 @@ impl EngineFactory for SledFactory {
 
     const NAME: &'static str = "sled";
 
-    const SURVIVES_POWER_CUTS: bool = false;
-
     fn open_timeout(&self) -> Duration {
         self.0.open_timeout
     }

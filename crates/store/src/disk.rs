@@ -1,4 +1,4 @@
-//! Opens a storage engine's directory safely, whichever engine it is.
+//! Opens a storage engine's directory safely.
 //!
 //! A directory is opened by one process at a time, inspected before the engine reads it, and quarantined when its
 //! contents cannot be trusted (ST-1).
@@ -49,8 +49,6 @@ pub enum OpenState {
     CleanShutdown,
     /// The last process ended without closing the engine, and the machine has not restarted since.
     ProcessCrash,
-    /// The machine stopped before the engine was closed, and the engine is one that survives this.
-    PowerLoss,
     /// There was no database: the engine is empty.
     New,
     /// The old database could not be trusted and was moved to `<dir>.untrusted-<n>`: the engine is empty.
@@ -103,12 +101,8 @@ pub trait EngineFactory: Send + Sync + 'static {
     /// The engine's open database.
     type Backend: Backend;
 
-    /// `sled`, `fjall`.
+    /// The name of the engine, for messages.
     const NAME: &'static str;
-
-    /// Whether a database that was open when the machine stopped may be opened again. Tests have shown that such an
-    /// engine either comes up with an earlier, complete state or refuses to open.
-    const SURVIVES_POWER_CUTS: bool;
 
     /// How long opening a small database may take before the directory is quarantined, and how long closing may take
     /// before the shutdown counts as unclean.
@@ -124,7 +118,7 @@ pub trait EngineFactory: Send + Sync + 'static {
 /// When the directory is already open or the file system returns an error (permission, space, too many open files).
 pub fn open<F: EngineFactory>(dir: &Path, factory: F) -> Result<OpenedEngine, Error> {
     let database_dir = DatabaseDir::lock(dir)?;
-    let (database, state) = match plan::<F>(database_dir.inspect()?) {
+    let (database, state) = match plan(database_dir.inspect()?) {
         OpenPlan::Create => return open_new(database_dir, factory, OpenState::New),
         OpenPlan::Open(database, state) => (database, Ok(state)),
         OpenPlan::Quarantine(reason) => (PathBuf::new(), Err(reason)),
@@ -154,15 +148,12 @@ enum OpenPlan {
     Quarantine(String),
 }
 
-fn plan<F: EngineFactory>(previous: PreviousRun) -> OpenPlan {
+fn plan(previous: PreviousRun) -> OpenPlan {
     match previous {
         PreviousRun::None => OpenPlan::Create,
         PreviousRun::Unusable(reason) => OpenPlan::Quarantine(reason),
         PreviousRun::Clean(database) => OpenPlan::Open(database, OpenState::CleanShutdown),
         PreviousRun::Unclean { database, same_boot: true } => OpenPlan::Open(database, OpenState::ProcessCrash),
-        PreviousRun::Unclean { database, .. } if F::SURVIVES_POWER_CUTS => {
-            OpenPlan::Open(database, OpenState::PowerLoss)
-        }
         PreviousRun::Unclean { .. } => OpenPlan::Quarantine("it was not closed before the machine stopped".into()),
     }
 }

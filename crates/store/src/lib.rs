@@ -5,7 +5,7 @@
 //!
 //! - [`memory`] is the engine for simulation and tests. It can lose everything that was not flushed.
 //! - [`conformance`] is the test suite that every engine passes.
-//! - [`disk`] opens an engine's directory safely, whichever engine it is.
+//! - [`disk`] opens the directory of an engine on disk safely.
 
 use std::fmt;
 use std::sync::Arc;
@@ -33,9 +33,6 @@ pub type Pairs<'a> = Box<dyn Iterator<Item = Result<(Bytes, Bytes), Error>> + Se
 
 /// A node's storage engine, with one tree for each replica on the node.
 pub trait Engine: Send + Sync + fmt::Debug {
-    /// `sled`, `fjall`, `memory`.
-    fn name(&self) -> &'static str;
-
     /// Opens the tree called `name` and creates it if it does not exist.
     ///
     /// # Errors

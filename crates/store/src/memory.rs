@@ -120,10 +120,6 @@ impl MemoryEngine {
 }
 
 impl Engine for MemoryEngine {
-    fn name(&self) -> &'static str {
-        "memory"
-    }
-
     fn tree(&self, name: &str) -> Result<Arc<dyn Tree>, Error> {
         Ok(Arc::new(MemoryTree { name: name.into(), state: Arc::clone(&self.state) }))
     }

@@ -37,8 +37,6 @@ pub struct ClusterSettings {
     pub nodes: usize,
     /// The kind of network between the nodes.
     pub network: Kind,
-    /// The storage engines, assigned to the nodes in turn.
-    pub engines: Vec<String>,
     /// Further settings of each node, as for `--set`.
     pub set: Vec<String>,
     /// Whether disk faults can be injected. This makes the disks slower and needs a C compiler.
@@ -51,26 +49,22 @@ impl ClusterSettings {
         Self::on(binary, Kind::Loopback)
     }
 
-    /// Three nodes with injectable disk faults, running sled and fjall in turn. Limits are low, so that a few records
-    /// reach them: a snapshot is taken every few seconds, and the memtable is soon full when the engine does not accept
-    /// writes.
+    /// Three nodes with injectable disk faults. Limits are low, so that a few records reach them: a snapshot is taken
+    /// every few seconds, and the memtable is soon full when the engine does not accept writes.
     pub fn on_faulty_disks(binary: impl Into<PathBuf>, network: Kind) -> Self {
-        let engines = ["sled", "fjall"].map(str::to_owned).to_vec();
         let set = ["node.snapshot_after_entries=200", "node.memtable_bytes=4096"].map(str::to_owned).to_vec();
-        Self { engines, set, faulty_disks: true, ..Self::on(binary, network) }
+        Self { set, faulty_disks: true, ..Self::on(binary, network) }
     }
 
     /// Five nodes in three zones with six shards, which replace a node soon and send snapshots to new replicas.
     pub fn changing(binary: impl Into<PathBuf>, network: Kind) -> Self {
-        let engines = ["sled", "fjall"].map(str::to_owned).to_vec();
         let set = ["cluster.shards=6", "cluster.node_lost_after=8s", "node.snapshot_after_entries=200"];
-        Self { nodes: 5, engines, set: set.map(str::to_owned).to_vec(), ..Self::on(binary, network) }
+        Self { nodes: 5, set: set.map(str::to_owned).to_vec(), ..Self::on(binary, network) }
     }
 
-    /// Three nodes with the default engine on the given network.
+    /// Three nodes on the given network.
     pub fn on(binary: impl Into<PathBuf>, network: Kind) -> Self {
-        let engines = vec!["sled".to_owned()];
-        Self { binary: binary.into(), nodes: 3, network, engines, set: Vec::new(), faulty_disks: false }
+        Self { binary: binary.into(), nodes: 3, network, set: Vec::new(), faulty_disks: false }
     }
 }
 
@@ -134,7 +128,6 @@ impl Cluster {
     /// # Errors
     /// When a process does not start in time.
     pub async fn start(settings: ClusterSettings) -> anyhow::Result<Self> {
-        ensure!(!settings.engines.is_empty(), "nodes need an engine");
         let mut ports = free_ports(4)?.into_iter();
         let mut port = || ports.next().context("a free port");
         let mut cluster = Self {
@@ -419,10 +412,8 @@ impl Cluster {
     /// `[listen, metrics]`.
     fn spawn_as(&self, node: usize, name: &str, data: &Path, [listen, metrics]: [&str; 2]) -> anyhow::Result<Child> {
         let (advertise, seeds, data) = (self.network.advertise(node), self.seeds(), data.display().to_string());
-        let engines = &self.settings.engines;
-        let engine = format!("node.storage_engine={}", engines[node % engines.len()]);
         let mut arguments = vec!["node", "--data-dir", &data, "--listen", listen, "--seeds", &seeds];
-        arguments.extend(["--metrics", metrics, "--advertise", &advertise, "--set", &engine]);
+        arguments.extend(["--metrics", metrics, "--advertise", &advertise]);
         arguments.extend(["--set", "cluster.shards=3", "--zone", ["a", "b", "c"][node % SEEDS]]);
         arguments.extend(self.settings.set.iter().flat_map(|key| ["--set", key]));
         self.spawn(name, &arguments, Some(node))

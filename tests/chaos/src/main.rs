@@ -41,9 +41,6 @@ struct Arguments {
     /// `namespaces` (needs root, ip and nft) or `proxies`; by default namespaces where possible.
     #[arg(long)]
     network: Option<String>,
-    /// The storage engines, assigned to the nodes in turn.
-    #[arg(long, value_delimiter = ',', default_value = "sled,fjall")]
-    engines: Vec<String>,
     /// The number of clients.
     #[arg(long, default_value_t = 8)]
     clients: u64,
@@ -120,7 +117,7 @@ async fn judge_own_cluster(arguments: &Arguments, seed: u64, pace: Duration, his
     };
     eprintln!("seed {seed}, network {network:?}, history {}", history.display());
     let settings = RunSettings {
-        cluster: ClusterSettings { engines: arguments.engines.clone(), ..cluster },
+        cluster,
         seed,
         faults: Vec::new(),
         random_faults_for: Duration::from_secs(arguments.seconds),

@@ -98,7 +98,8 @@ def test_a_follower_without_memory_is_named(tmp_path):
         (follower,) = [node for node in cluster.nodes if node.address == nodes["follower"]["address"]]
         number = nodes["follower"]["node"]
         follower.stop()
-        follower.start("--set=memory.limit=128MiB", "--set=node.storage_engine=memory")
+        # With this cache, the follower keeps all records in memory.
+        follower.start("--set=memory.limit=128MiB", "--set=node.sled_cache_bytes=4GiB")
         assert not put()
         with concurrent.futures.ThreadPoolExecutor(8) as threads:
             fill = lambda _: follower.memory_mib() > 150 or put(TargetStores=["OnlineStore"])

@@ -34,10 +34,9 @@ def trips(server, name):
     return [row["trips"] for row in server.rows("sql", f'SELECT trips FROM "{name}" ORDER BY trips', "--wait")]
 
 
-@pytest.mark.parametrize("engine, create_group", [("sled", create_users), ("fjall", create)], ids=["sled", "fjall"])
-def test_no_file_has_the_identifier_after_a_purge(name, tmp_path, engine, create_group):
-    settings = {"node__storage_engine": engine, "compactor__external_files_scan_interval": "200ms"}
-    with running(tmp_path, **settings, node__snapshot_after_entries=4) as server:
+@pytest.mark.parametrize("create_group", [create_users, create], ids=["delta", "iceberg"])
+def test_no_file_has_the_identifier_after_a_purge(name, tmp_path, create_group):
+    with running(tmp_path, compactor__external_files_scan_interval="200ms", node__snapshot_after_entries=4) as server:
         create_group(server.client("sagemaker"), name)
         for number in (0, 2, 4):
             put(server, name, PERSON, number)
@@ -56,7 +55,7 @@ def test_no_file_has_the_identifier_after_a_purge(name, tmp_path, engine, create
         server.start()
         server.granary("delete", name, PERSON, "--event-time=2024-01-02T00:00:00Z", "--hard")
         places = " ".join(files_with(server.data_dir, PERSON))
-        assert all(place in places for place in [engine, "raft", "snapshot", "_delta_log", "imported.parquet"]), places
+        assert all(place in places for place in ["sled", "raft", "snapshot", "_delta_log", "imported.parquet"]), places
 
         receipt = server.granary("purge", name, "--record", PERSON, "--backups")
         assert files_with(server.data_dir, PERSON) == files_with(server.data_dir, SECRET) == []

@@ -202,7 +202,7 @@ def test_salvage_restore_and_clone_need_only_the_new_key(story):
     assert "needed_key=file:" in plain.restore("--yes", code=INVALID)
     assert "not all nodes encrypt" in with_key(story, plain).restore("--yes", code=INVALID)
     for lake, flags in (("lake", []), ("copy", [f"--clone={old.lake.as_uri()}"])):
-        new = with_key(story, story.sites(f"into-{lake}", lake=lake, settings={"node.storage_engine": "fjall"}))
+        new = with_key(story, story.sites(f"into-{lake}", lake=lake))
         new.await_restore().restore("--yes", *flags)
         story.ledger.check(new.serve())
         assert VALUE in str(new.get("secrets", IDENTIFIER))

@@ -192,6 +192,22 @@ def test_data_of_a_release_is_complete_and_takes_writes(archive, tmp_path):
         check_everything(site.connect(), stored_ledger())
 
 
+def test_nodes_that_used_fjall_open_with_sled_and_lose_nothing(tmp_path):
+    archive = ARCHIVES / "0.1.0-encrypted.tar.xz"
+    with site_for(archive, tmp_path) as site:
+        site.unpack(archive)
+        engines = lambda: [{it.name.split(".")[0] for it in node.data_dir.iterdir()} & {"fjall", "sled"} for node in site.nodes]
+        assert engines() == [{"fjall"}] * 3
+        site.start().connect()
+        replicas = lambda: [it for node in site.status()["nodes"] for it in node.get("replicas", []) if it["shard"]]
+        wait_until(lambda: [it["engine_verified"] for it in replicas()] == [True] * 6, PATIENCE, "reads use sled")
+        assert engines() == [{"sled"}] * 3
+        assert "the engine was changed from fjall to sled" in {it["rebuilt_because"] for it in replicas()}
+        check_types_and_keys(site)
+        check_users(site)
+        stored_ledger().check(site)
+
+
 @for_each(archives(ARCHIVES))
 def test_backup_of_a_release_is_restored_without_its_nodes(archive, tmp_path):
     with site_for(archive, tmp_path, nodes=1) as site:

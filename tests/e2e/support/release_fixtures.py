@@ -8,7 +8,7 @@ fixtures of a release, run this file with the binary of that release:
 
 The archives of a release never change, so neither do the data below. Add data for a new kind of state, and check them only
 if `site.release` has them. Nothing may depend on today's date: what expires has expired already, or does so after 2075.
-The encrypted fixture has the engine fjall, and the other has sled.
+The nodes of the encrypted fixture of 0.1.0 used the engine fjall, which sled replaces.
 """
 
 import base64
@@ -108,7 +108,7 @@ class ReleaseSite(Site):
         if is_encrypted:
             (directory / "wrapping-key").write_text(WRAPPING_KEY)
             self.environment["GRANARY__ENCRYPTION__KEY_FILE"] = str(directory / "wrapping-key")
-            self.settings |= {"encryption.key_file": directory / "wrapping-key", "node.storage_engine": "fjall"}
+            self.settings["encryption.key_file"] = directory / "wrapping-key"
         self.link_warehouse()
 
     def link_warehouse(self):

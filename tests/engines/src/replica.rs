@@ -17,7 +17,7 @@ use granary_online_store::{Error, Settings, ShardStore};
 use granary_store::Engine;
 use granary_store::disk::OpenState;
 
-use crate::engine_kind::EngineKind;
+use crate::engine;
 use crate::history::entry;
 use crate::reads::{self, ReportingTree};
 
@@ -102,15 +102,15 @@ impl Replica {
     ///
     /// # Errors
     /// Where a node would end its process.
-    pub fn start(kind: EngineKind, dir: &Path) -> Result<Self, ReplicaError> {
-        Self::start_with_progress(kind, dir, |_| ())
+    pub fn start(dir: &Path) -> Result<Self, ReplicaError> {
+        Self::start_with_progress(dir, |_| ())
     }
 
     /// Like [`Self::start`], but calls `send` after each step, and with the results of reads.
     ///
     /// # Errors
     /// As `start`.
-    pub fn start_with_progress(kind: EngineKind, dir: &Path, send: fn(&str)) -> Result<Self, ReplicaError> {
+    pub fn start_with_progress(dir: &Path, send: fn(&str)) -> Result<Self, ReplicaError> {
         let log = File::options().read(true).write(true).create(true).truncate(false).open(dir.join("log"))?;
         let length = length(&log)?;
         let snapshot = newest_snapshot(dir)?;
@@ -123,7 +123,7 @@ impl Replica {
         // The memtable would hide wrong rows on disk.
         store.checkpoint()?;
         reads::report(&store, send);
-        let opened = kind.open(&dir.join("engine")).map_err(ReplicaError::Open)?;
+        let opened = engine::open(&dir.join("engine")).map_err(ReplicaError::Open)?;
         send("opened");
         let tree = opened.engine.tree(TREE)?;
         let kept_rows = tree.scan(&[]).next().transpose()?.is_some();

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use granary_catalog::CatalogView;
 use granary_consensus::MemoryDisk;
-use granary_node::{EngineKind, Node, Port, Simulated};
+use granary_node::{Node, Port, Simulated};
 use granary_runtime::{Clock, Rng as PlatformRng, Runtime};
 use granary_store::memory::MemoryEngine;
 use granary_test_object_store::FaultyStore;
@@ -349,7 +349,7 @@ fn node_settings(name: &str, machine: &NodeMachine) -> granary_node::Settings {
     let seeds = (1..=SEEDS).map(node_name).collect();
     let mut settings = granary_node::Settings::new(machine.dir.clone(), name.to_owned(), seeds);
     settings.shards = SHARDS;
-    settings.engine = EngineKind::Memory;
+    settings.is_engine_in_memory = true;
     settings.simulated = Some(Simulated { engine: Arc::new(machine.engine.clone()), logs: machine.logs.clone() });
     settings.shard.checkpoint_bytes = 2 << 10;
     settings.shard.memtable_bytes = 64 << 10;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use granary_client::{BatchKeys, Client, v1};
-use granary_node::{EngineKind, Node, Settings};
+use granary_node::{Node, Settings};
 use granary_runtime::Runtime;
 use prometheus::Registry;
 use tempfile::TempDir;
@@ -44,7 +44,7 @@ impl Cluster {
         let dirs: Vec<TempDir> = (0..3).map(|_| TempDir::new().expect("a directory")).collect();
         let starts = listeners.into_iter().zip(&addresses).zip(&dirs).map(|((listener, address), dir)| {
             let mut settings = Settings::new(dir.path().to_owned(), address.clone(), addresses.clone());
-            settings.engine = EngineKind::Memory;
+            settings.is_engine_in_memory = true;
             settings.shard.change_log_budget_bytes = 3 << 20;
             let runtime = runtime.clone();
             async move { Node::start(settings, &runtime, listener, &Registry::new()).await.expect("starts") }

@@ -1,6 +1,6 @@
 //! Opens and resets the directory of the node's storage engine.
 //!
-//! Both remove the directory of any other engine. That is how a node changes its engine: the new one starts empty.
+//! Both remove the directory of fjall, which release 0.1 could use instead of sled. It is only a copy of the SSTables.
 
 use std::sync::Arc;
 
@@ -8,7 +8,10 @@ use granary_store::Engine;
 use granary_store::disk::{self, OpenState};
 use granary_store::memory::MemoryEngine;
 
-use crate::{EngineKind, Settings};
+use crate::Settings;
+
+const SLED: &str = "sled";
+const FJALL: &str = "fjall";
 
 /// An open engine.
 #[derive(Debug)]
@@ -19,7 +22,7 @@ pub(super) struct Opened {
 }
 
 pub(super) fn is_on_disk(settings: &Settings) -> bool {
-    settings.simulated.is_none() && settings.engine != EngineKind::Memory
+    settings.simulated.is_none() && !settings.is_engine_in_memory
 }
 
 /// Blocks, for minutes if sled has a long log.
@@ -27,68 +30,81 @@ pub(super) fn open(settings: &Settings) -> Result<Opened, disk::Error> {
     if let Some(simulated) = &settings.simulated {
         return Ok(Opened { engine: Arc::clone(&simulated.engine), empty_because: None });
     }
-    let (dir, changed) = (settings.data_dir.join(settings.engine.name()), remove_others(settings)?);
-    let opened = match settings.engine {
-        EngineKind::Memory => return Ok(Opened { engine: Arc::new(MemoryEngine::new()), empty_because: changed }),
-        EngineKind::Sled => {
-            let cache_capacity_bytes = settings.sled_cache_bytes;
-            let sled = granary_store_sled::Settings { cache_capacity_bytes, ..Default::default() };
-            granary_store_sled::open(&dir, &sled)?
-        }
-        EngineKind::Fjall => {
-            // fjall has a memtable for each replica, and no limit for their sum.
-            let cache_capacity_bytes = settings.fjall_cache_bytes / 2;
-            let memtable_bytes = (cache_capacity_bytes / u64::from(settings.shards.max(1))).clamp(128 << 10, 32 << 20);
-            let fjall = granary_store_fjall::Settings { cache_capacity_bytes, memtable_bytes, ..Default::default() };
-            granary_store_fjall::open(&dir, &fjall)?
-        }
-    };
+    if settings.is_engine_in_memory {
+        return Ok(Opened { engine: Arc::new(MemoryEngine::new()), empty_because: None });
+    }
+    let had_fjall = disk::remove(&settings.data_dir.join(FJALL))?;
+    let sled = granary_store_sled::Settings { cache_capacity_bytes: settings.sled_cache_bytes, ..Default::default() };
+    let opened = granary_store_sled::open(&settings.data_dir.join(SLED), &sled)?;
     let empty_because = match opened.state {
-        OpenState::CleanShutdown | OpenState::ProcessCrash | OpenState::PowerLoss => None,
-        OpenState::New => changed.or_else(|| Some("the engine's directory was missing".to_owned())),
+        OpenState::CleanShutdown | OpenState::ProcessCrash => None,
+        OpenState::New if had_fjall => Some("the engine was changed from fjall to sled".to_owned()),
+        OpenState::New => Some("the engine's directory was missing".to_owned()),
         OpenState::Quarantined { reason } => Some(reason),
     };
     Ok(Opened { engine: opened.engine, empty_because })
 }
 
-/// Deletes the data of all engines, which must be closed.
+/// Deletes all data of the engine, which must be closed.
 pub(super) fn reset(settings: &Settings) -> Result<(), disk::Error> {
-    remove_others(settings)?;
-    disk::reset(&settings.data_dir.join(settings.engine.name()))
-}
-
-/// Describes the change of the engine, if there was one.
-fn remove_others(settings: &Settings) -> Result<Option<String>, disk::Error> {
-    let (used, mut change) = (settings.engine.name(), None);
-    for other in [EngineKind::Sled.name(), EngineKind::Fjall.name()] {
-        if other != used && disk::remove(&settings.data_dir.join(other))? {
-            change = Some(format!("the engine was changed from {other} to {used}"));
-        }
-    }
-    Ok(change)
+    // A purge can come before the first open, and must leave no copy of a record.
+    disk::remove(&settings.data_dir.join(FJALL))?;
+    disk::reset(&settings.data_dir.join(SLED))
 }
 
 #[cfg(test)]
 mod tests {
+    use std::fs;
+    use std::path::Path;
+
     use super::*;
 
-    #[test]
-    fn a_change_of_the_engine_is_reported_and_removes_the_previous_directory() {
-        let dir = tempfile::tempdir().expect("temp dir");
-        for (engine, why) in [
-            (EngineKind::Sled, Some("the engine's directory was missing")),
-            (EngineKind::Fjall, Some("the engine was changed from sled to fjall")),
-            (EngineKind::Fjall, None),
-            (EngineKind::Sled, Some("the engine was changed from fjall to sled")),
-            (EngineKind::Memory, Some("the engine was changed from sled to memory")),
-        ] {
-            let settings = Settings { engine, ..Settings::new(dir.path().to_owned(), String::new(), Vec::new()) };
-            let opened = open(&settings).expect("opens");
-            assert_eq!(opened.empty_because.as_deref(), why);
-            for name in ["sled", "fjall"] {
-                assert_eq!(dir.path().join(name).exists(), name == engine.name());
-            }
-            opened.engine.close().expect("closes");
+    fn settings(dir: &Path) -> Settings {
+        Settings::new(dir.to_owned(), String::new(), Vec::new())
+    }
+
+    fn write_files_of_fjall(dir: &Path) {
+        for database in ["fjall/db-2", "fjall.untrusted-1/db-1"] {
+            fs::create_dir_all(dir.join(database)).expect("creates");
+            fs::write(dir.join(database).join("0.jnl"), "rows").expect("writes");
         }
+        fs::write(dir.join("fjall.lock"), "").expect("writes");
+    }
+
+    fn names_in(dir: &Path) -> Vec<String> {
+        let entries = fs::read_dir(dir).expect("lists");
+        let mut names: Vec<_> = entries.map(|it| it.expect("lists").file_name().display().to_string()).collect();
+        names.sort();
+        names
+    }
+
+    fn why_empty(dir: &Path) -> Option<String> {
+        let opened = open(&settings(dir)).expect("opens");
+        opened.engine.close().expect("closes");
+        opened.empty_because
+    }
+
+    #[test]
+    fn a_missing_directory_is_reported_once() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        assert_eq!(why_empty(dir.path()).as_deref(), Some("the engine's directory was missing"));
+        assert_eq!(why_empty(dir.path()), None);
+    }
+
+    #[test]
+    fn sled_replaces_the_files_of_fjall() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        write_files_of_fjall(dir.path());
+        assert_eq!(why_empty(dir.path()).as_deref(), Some("the engine was changed from fjall to sled"));
+        assert_eq!(names_in(dir.path()), ["sled", "sled.lock"]);
+        assert_eq!(why_empty(dir.path()), None);
+    }
+
+    #[test]
+    fn a_reset_before_the_first_open_removes_the_files_of_fjall() {
+        let dir = tempfile::tempdir().expect("temp dir");
+        write_files_of_fjall(dir.path());
+        reset(&settings(dir.path())).expect("resets");
+        assert_eq!(names_in(dir.path()), ["sled", "sled.lock"]);
     }
 }

@@ -7,9 +7,9 @@ use granary_online_store::outbox_bytes_max;
 use prometheus::{IntGaugeVec, Opts, Registry};
 use tokio::sync::Semaphore;
 
+use crate::Settings;
 use crate::memory::{WRITE_ID_BYTES, share};
 use crate::replica::Replica;
-use crate::{EngineKind, Settings};
 
 /// `granary_node_memory_bytes{part}` and `granary_node_memory_budget_bytes{part}`.
 #[derive(Debug)]
@@ -73,12 +73,10 @@ fn engine_memory(settings: &Settings, stores: &[granary_online_store::Status]) -
         pairs += in_engine / (store.row_bytes / store.cells).max(1);
         bytes += in_engine;
     }
-    let (sled, fjall) = (settings.sled_cache_bytes, settings.fjall_cache_bytes);
-    match settings.engine {
-        EngineKind::Sled => (granary_store_sled::estimate_memory(sled, pairs, bytes), sled),
-        EngineKind::Fjall => (bytes.min(fjall), fjall),
-        EngineKind::Memory => (bytes, 0),
+    if settings.is_engine_in_memory {
+        return (bytes, 0);
     }
+    (granary_store_sled::estimate_memory(settings.sled_cache_bytes, pairs, bytes), settings.sled_cache_bytes)
 }
 
 fn sum(stores: &[granary_online_store::Status], bytes: impl Fn(&granary_online_store::Status) -> usize) -> u64 {

@@ -48,7 +48,6 @@ pub(crate) struct ClusterContext {
     pub(crate) node: NodeId,
     pub(crate) cluster: ClusterId,
     pub(crate) orchestrator: Arc<Orchestrator>,
-    pub(crate) engine: &'static str,
     pub(crate) metrics: Arc<Metrics>,
     pub(crate) minimum_version: MinimumVersion,
 }
@@ -311,8 +310,8 @@ impl Meta for MetaService {
         if let Some(meta) = self.replicas.meta() {
             replicas.push(group_status(ShardId::META, &meta));
         }
-        let (hosted, engine) = (Arc::clone(&self.replicas), context.engine);
-        replicas.extend(super::ask_store(&self.runtime, move || shard_statuses(&hosted, engine)).await?);
+        let hosted = Arc::clone(&self.replicas);
+        replicas.extend(super::ask_store(&self.runtime, move || shard_statuses(&hosted)).await?);
         Ok(Response::new(internal::StatusResponse {
             node: context.node.0,
             replicas,
@@ -351,8 +350,8 @@ pub(super) fn unknown_if_connection_lost(status: Status) -> Status {
 }
 
 /// The running and the stopped replicas of shards. Blocks.
-fn shard_statuses(replicas: &Replicas, engine: &str) -> Vec<internal::ReplicaStatus> {
-    let mut statuses: Vec<_> = replicas.all().iter().map(|replica| shard_status(replicas, replica, engine)).collect();
+fn shard_statuses(replicas: &Replicas) -> Vec<internal::ReplicaStatus> {
+    let mut statuses: Vec<_> = replicas.all().iter().map(|replica| shard_status(replicas, replica)).collect();
     for (shard, rebuilt_because) in replicas.notes() {
         if replicas.get(shard).is_none() {
             let role = "stopped".to_owned();
@@ -362,7 +361,7 @@ fn shard_statuses(replicas: &Replicas, engine: &str) -> Vec<internal::ReplicaSta
     statuses
 }
 
-fn shard_status(replicas: &Replicas, replica: &Replica, engine: &str) -> internal::ReplicaStatus {
+fn shard_status(replicas: &Replicas, replica: &Replica) -> internal::ReplicaStatus {
     let (state, log) = (replica.store().status(), replica.store().change_log());
     // One consistent digest. The newest is that of the current state.
     let digest = replica.store().digests().pop();
@@ -383,7 +382,6 @@ fn shard_status(replicas: &Replicas, replica: &Replica, engine: &str) -> interna
             .and_then(|digest| digest.change_log_digest)
             .map(|digest| format!("{digest:032x}"))
             .unwrap_or_default(),
-        engine: engine.to_owned(),
         rebuilt_because: replicas.note(replica.shard()).unwrap_or_default(),
         catching_up: !replica.has_caught_up(),
         failing_tables,

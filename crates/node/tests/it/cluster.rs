@@ -7,7 +7,7 @@ use bytes::Bytes;
 use granary_catalog::CatalogView;
 use granary_consensus::MemoryDisk;
 use granary_node::replica::Replica;
-use granary_node::{EngineKind, Node, Settings, Simulated};
+use granary_node::{Node, Settings, Simulated};
 use granary_proto::internal::admin_client::AdminClient;
 use granary_proto::internal::change_cluster_request::Change;
 use granary_proto::internal::change_log_client::ChangeLogClient;
@@ -68,7 +68,7 @@ pub(crate) struct Paused {
 fn settings(host: &Host, seeds: Vec<String>) -> Settings {
     let mut settings = Settings::new(host.dir.path().to_owned(), host.address.clone(), seeds);
     settings.shards = 1;
-    settings.engine = EngineKind::Memory;
+    settings.is_engine_in_memory = true;
     settings.memory = host.memory.clone();
     settings.simulated = host.logs.clone().map(|logs| Simulated { engine: Arc::new(MemoryEngine::new()), logs });
     settings.seal_interval = Duration::from_millis(50);

@@ -4,7 +4,6 @@ use std::fs;
 use std::os::unix::fs::FileExt;
 use std::time::Duration;
 
-use granary_node::EngineKind;
 use granary_online_store::EngineState;
 use granary_proto::internal::erasure_client::ErasureClient;
 use granary_proto::internal::{ReadLevel, RemoveTracesRequest, Write};
@@ -57,7 +56,7 @@ async fn the_scrubber_finds_a_damaged_sstable_and_the_replica_fetches_a_snapshot
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_replica_serves_while_its_engine_is_reset_and_filled_again() {
     let cluster =
-        Cluster::start(|settings| (settings.engine, settings.shard.row_cache_bytes) = (EngineKind::Sled, 0)).await;
+        Cluster::start(|settings| (settings.is_engine_in_memory, settings.shard.row_cache_bytes) = (false, 0)).await;
     let (replica, mut erasure) = (cluster.replica(0), ErasureClient::new(cluster.client(0).channel));
     wait_for_engine(&cluster, 0).await;
     let writes = put_all(&cluster, 1).await;

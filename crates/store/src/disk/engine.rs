@@ -94,10 +94,6 @@ impl<F: EngineFactory> DiskEngine<F> {
 }
 
 impl<F: EngineFactory> Engine for DiskEngine<F> {
-    fn name(&self) -> &'static str {
-        F::NAME
-    }
-
     fn tree(&self, name: &str) -> Result<Arc<dyn Tree>, Error> {
         self.with(|open| {
             if let Some(tree) = open.trees.get(name) {

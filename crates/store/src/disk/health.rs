@@ -108,7 +108,7 @@ mod tests {
             let database_dir = DatabaseDir::lock(&dir).expect("free");
             let previous = database_dir.inspect().expect("lists");
             database_dir.mark_in_use().expect("writes");
-            (Health::new("fjall", database_dir), previous)
+            (Health::new("sled", database_dir), previous)
         };
         for _ in 0..2 {
             // The first start counts the process that created the database, or the one that read all of it and ended.

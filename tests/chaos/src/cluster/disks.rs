@@ -43,12 +43,6 @@ impl Cluster {
         self.disks.get(node).context("the cluster was started without disk faults")
     }
 
-    /// The storage engine of the node, which is also the name of its directory.
-    pub fn engine(&self, node: usize) -> &str {
-        let engines = &self.settings.engines;
-        &engines[node % engines.len()]
-    }
-
     /// Waits until the node's process ends on its own, with exit code 1, and describes how it ended.
     ///
     /// # Errors

@@ -28,8 +28,7 @@ impl FaultInjector<'_> {
         };
         let (slow, left) = (self.rng.random_range(SLOW_MICROS), self.rng.random_range(LAST_BYTES));
         let nth = self.rng.random_range(OPERATIONS_BEFORE);
-        let log = "/raft/log/";
-        let engine = format!("/{}/", self.cluster.engine(node));
+        let (log, engine) = ("/raft/log/", "/sled/");
         let once = |op: Op| vec![DiskFault::fail(op, errno::EIO, log).nth(nth).times(1)];
         let hang = |part: &str| CHANGES.map(|op| DiskFault::hang(op, part)).to_vec();
         match fault {
@@ -37,7 +36,7 @@ impl FaultInjector<'_> {
                 self.inject_and_survive(fault, node, vec![DiskFault::delay(Op::Sync, slow, "")]).await
             }
             Fault::HangingLeaderDisk | Fault::HangingAnyDisk => self.inject_and_survive(fault, node, hang("")).await,
-            Fault::HangingLeaderEngine => self.inject_and_survive(fault, node, hang(&engine)).await,
+            Fault::HangingLeaderEngine => self.inject_and_survive(fault, node, hang(engine)).await,
             Fault::DamagedSstables => self.damage_sstables(node).await,
             Fault::FullSnapshots => self.fill_disk_for_snapshots(node).await,
             Fault::FailingSync => self.inject_and_crash(fault, node, once(Op::Sync), "the raft log failed").await,
@@ -46,7 +45,7 @@ impl FaultInjector<'_> {
                 self.inject_and_crash(fault, node, vec![DiskFault::space(left, log)], "the raft log failed").await
             }
             Fault::FullEngine => {
-                self.inject_and_crash(fault, node, vec![DiskFault::space(left, &engine)], "the engine failed").await
+                self.inject_and_crash(fault, node, vec![DiskFault::space(left, engine)], "the engine failed").await
             }
             _ => self.inject_and_crash(fault, node, vec![DiskFault::space(left, "")], "failed under").await,
         }

@@ -1,4 +1,4 @@
-//! Every engine on disk passes the conformance suite.
+//! sled passes the conformance suite.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -6,24 +6,22 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 use granary_store::disk::OpenState;
 use granary_store::{Engine, conformance};
-use granary_test_engines::engine_kind::EngineKind;
+use granary_test_engines::engine;
 
 use crate::support::tempdir;
 
 #[test]
-fn every_engine_conforms() {
-    for kind in EngineKind::ALL {
-        let parent = tempdir();
-        let count = AtomicU32::new(0);
-        let dir = |number: u32| parent.path().join(format!("engine-{number}"));
-        let opened = |dir: &Path, state: &OpenState| -> Arc<dyn Engine> {
-            let opened = kind.open(dir).expect("opens");
-            assert_eq!(&opened.state, state);
-            opened.engine
-        };
-        conformance::run(&|| opened(&dir(count.fetch_add(1, Ordering::Relaxed) + 1), &OpenState::New), &|engine| {
-            engine.close().expect("closes");
-            opened(&dir(count.load(Ordering::Relaxed)), &OpenState::CleanShutdown)
-        });
-    }
+fn sled_conforms() {
+    let parent = tempdir();
+    let count = AtomicU32::new(0);
+    let dir = |number: u32| parent.path().join(format!("engine-{number}"));
+    let opened = |dir: &Path, state: &OpenState| -> Arc<dyn Engine> {
+        let opened = engine::open(dir).expect("opens");
+        assert_eq!(&opened.state, state);
+        opened.engine
+    };
+    conformance::run(&|| opened(&dir(count.fetch_add(1, Ordering::Relaxed) + 1), &OpenState::New), &|engine| {
+        engine.close().expect("closes");
+        opened(&dir(count.load(Ordering::Relaxed)), &OpenState::CleanShutdown)
+    });
 }

@@ -6,7 +6,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use granary_test_disk::{Files, Node};
-use granary_test_engines::engine_kind::EngineKind;
 use granary_test_engines::oracle::Oracle;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -14,32 +13,53 @@ use rand::rngs::StdRng;
 use crate::process::{Job, Process, Report};
 use crate::support::{assert_recovers, copy, rng, run_to, scaled_count, seed, silence_engine_panics, tempdir};
 
-/// Corruptions for each engine and kind of shutdown, spread over all files. Half of them truncate a file.
+/// Corruptions for each kind of shutdown, spread over all files. Half of them truncate a file.
 const CORRUPTIONS: u64 = 48;
 
 #[test]
 fn corrupt_sled_data_is_never_served() {
-    corruption(EngineKind::Sled);
-}
-
-#[test]
-fn corrupt_fjall_data_is_never_served() {
-    corruption(EngineKind::Fjall);
+    silence_engine_panics();
+    let seed = seed("engine");
+    let mut rng = rng(seed);
+    let temp = tempdir();
+    let mut outcomes = BTreeMap::new();
+    for closed in [true, false] {
+        let (intact, dir) = (temp.path().join(format!("whole-{closed}")), temp.path().join("damaged"));
+        fs::create_dir(&intact).expect("makes");
+        let job = if closed { Job::FillAndClose } else { Job::Fill };
+        assert!(Process::start(job, &intact, 0, &[]).succeeds());
+        let (targets, mut oracle) = (targets(&intact, "engine/db-1"), Oracle::default());
+        assert!(targets.len() > 2, "{targets:?}");
+        println!("{} files, closed={closed}", targets.len());
+        let each = scaled_count(CORRUPTIONS).div_ceil(targets.len() as u64).max(2);
+        for (path, len) in targets {
+            for round in 0..each {
+                let corruption = Corruption::any(&mut rng, len, round % 2 == 0);
+                copy(&intact, &dir);
+                corruption.apply(&dir.join(&path));
+                let what = format!("{} {corruption:?} closed={closed}", path.display());
+                let (report, starts) = assert_recovers(&dir, &mut oracle, &what);
+                let count: &mut u64 = outcomes.entry(outcome(&report, starts)).or_default();
+                *count += 1;
+            }
+        }
+    }
+    println!("after corruption: {outcomes:?}");
 }
 
 #[test]
 fn a_corrupt_sstable_is_never_served_and_the_snapshot_of_a_peer_replaces_it() {
     const INDEX: u64 = 240;
-    let (kind, mut rng, mut oracle) = (EngineKind::Sled, rng(seed("sstables")), Oracle::default());
+    let (mut rng, mut oracle) = (rng(seed("sstables")), Oracle::default());
     let (intact, damaged, mut refusals) = (tempdir(), tempdir(), 0);
-    run_to(kind, intact.path(), INDEX);
+    run_to(intact.path(), INDEX);
     let (dir, rounds) = (damaged.path(), scaled_count(CORRUPTIONS) / 2);
     for (round, (path, len)) in (0..rounds).zip(targets(intact.path(), "sstables").iter().cycle()) {
         let corruption = Corruption::any(&mut rng, *len, round % 4 == 0);
         copy(intact.path(), dir);
         corruption.apply(&dir.join(path));
         let (what, start) =
-            (format!("{} {corruption:?}", path.display()), || Process::start(Job::Recover, kind, dir, 0, &[]));
+            (format!("{} {corruption:?}", path.display()), || Process::start(Job::Recover, dir, 0, &[]));
         // No snapshot refers to a replaced footer, or to the output of an unfinished merge.
         if start().checked_report(&mut oracle, &what).is_none() {
             refusals += 1;
@@ -84,36 +104,6 @@ fn targets(dir: &Path, part: &str) -> Vec<(PathBuf, usize)> {
         _ => None,
     });
     sized.collect()
-}
-
-fn corruption(kind: EngineKind) {
-    silence_engine_panics();
-    let seed = seed(kind.name());
-    let mut rng = rng(seed);
-    let temp = tempdir();
-    let mut outcomes = BTreeMap::new();
-    for closed in [true, false] {
-        let (intact, dir) = (temp.path().join(format!("whole-{closed}")), temp.path().join("damaged"));
-        fs::create_dir(&intact).expect("makes");
-        let job = if closed { Job::FillAndClose } else { Job::Fill };
-        assert!(Process::start(job, kind, &intact, 0, &[]).succeeds());
-        let (targets, mut oracle) = (targets(&intact, "engine/db-1"), Oracle::default());
-        assert!(targets.len() > 2, "{targets:?}");
-        println!("{}: {} files, closed={closed}", kind.name(), targets.len());
-        let each = scaled_count(CORRUPTIONS).div_ceil(targets.len() as u64).max(2);
-        for (path, len) in targets {
-            for round in 0..each {
-                let corruption = Corruption::any(&mut rng, len, round % 2 == 0);
-                copy(&intact, &dir);
-                corruption.apply(&dir.join(&path));
-                let what = format!("{} {corruption:?} closed={closed}", path.display());
-                let (report, starts) = assert_recovers(kind, &dir, &mut oracle, &what);
-                let count: &mut u64 = outcomes.entry(outcome(&report, starts)).or_default();
-                *count += 1;
-            }
-        }
-    }
-    println!("{} after corruption: {outcomes:?}", kind.name());
 }
 
 fn outcome(report: &Report, starts: u32) -> &'static str {

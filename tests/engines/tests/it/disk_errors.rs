@@ -9,7 +9,6 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use granary_test_disk::{Disk, Fault, Op, Shim, errno};
-use granary_test_engines::engine_kind::EngineKind;
 use granary_test_engines::oracle::Oracle;
 use rand::Rng;
 use rand::rngs::StdRng;
@@ -17,9 +16,9 @@ use rand::rngs::StdRng;
 use crate::process::{Job, Process};
 use crate::support::{assert_recovers, copy, rng, scaled_count, seed, silence_engine_panics, tempdir};
 
-/// Repetitions for each engine and operation, while entries are applied.
+/// Repetitions for each operation, while entries are applied.
 const FAILURES_DURING_WORK: u64 = 6;
-/// Repetitions for each engine, kind of shutdown and operation, while a directory is opened.
+/// Repetitions for each kind of shutdown and operation, while a directory is opened.
 const FAILURES_DURING_START: u64 = 12;
 /// A process that sends this many messages after its disk began to fail counts as not affected: there are checkpoints
 /// every few messages.
@@ -30,19 +29,13 @@ const SSTABLES: &str = "/sstables/";
 
 #[test]
 fn sled_fails_safely_on_disk_errors() {
-    let outcomes = failures(EngineKind::Sled, ENGINE);
-    assert_eq!(outcomes.get(&("at work", "Write", "continued")), None, "{outcomes:?}");
-}
-
-#[test]
-fn fjall_fails_safely_on_disk_errors() {
-    let outcomes = failures(EngineKind::Fjall, ENGINE);
+    let outcomes = failures(ENGINE);
     assert_eq!(outcomes.get(&("at work", "Write", "continued")), None, "{outcomes:?}");
 }
 
 #[test]
 fn a_disk_error_under_an_sstable_ends_the_replica() {
-    let outcomes = failures(EngineKind::Sled, SSTABLES);
+    let outcomes = failures(SSTABLES);
     for op in ["Read", "Write", "Sync"] {
         assert_eq!(outcomes.get(&("at work", op, "ended")), Some(&scaled_count(FAILURES_DURING_WORK)), "{outcomes:?}");
     }
@@ -62,7 +55,6 @@ fn name(op: Op) -> &'static str {
 
 /// A replica's directory on a disk that can fail.
 struct FailingDisk {
-    kind: EngineKind,
     /// A part of the paths that fail.
     part: &'static str,
     root: PathBuf,
@@ -70,17 +62,17 @@ struct FailingDisk {
 }
 
 impl FailingDisk {
-    fn new(kind: EngineKind, part: &'static str, shim: &Shim, base: &Path) -> Self {
+    fn new(part: &'static str, shim: &Shim, base: &Path) -> Self {
         let root = base.join("root");
         if root.exists() {
             fs::remove_dir_all(&root).expect("removes");
         }
         let disk = Disk::unrecorded(shim, &root, &base.join("run")).expect("is taken");
-        Self { kind, part, root, disk }
+        Self { part, root, disk }
     }
 
     fn start(&self, job: Job, seed: u64) -> Process {
-        Process::start(job, self.kind, &self.root, seed, &self.disk.envs())
+        Process::start(job, &self.root, seed, &self.disk.envs())
     }
 
     fn fail(&self, op: Op, nth: u64, once: bool) {
@@ -95,13 +87,13 @@ impl FailingDisk {
     /// Repairs the disk and checks that the replica recovers.
     fn assert_recovers(&self, oracle: &mut Oracle, what: &str) {
         self.disk.set_faults(&[]).expect("sets");
-        assert_recovers(self.kind, &self.root, oracle, what);
+        assert_recovers(&self.root, oracle, what);
     }
 }
 
-fn failures(kind: EngineKind, part: &'static str) -> OutcomeCounts {
+fn failures(part: &'static str) -> OutcomeCounts {
     silence_engine_panics();
-    let seed = seed(kind.name());
+    let seed = seed(part);
     let mut rng = rng(seed);
     let temp = tempdir();
     let base = fs::canonicalize(temp.path()).expect("is there");
@@ -109,24 +101,24 @@ fn failures(kind: EngineKind, part: &'static str) -> OutcomeCounts {
     let mut outcomes = OutcomeCounts::new();
     for op in [Op::Read, Op::Write, Op::Sync].into_iter().chain((part == ENGINE).then_some(Op::SyncRange)) {
         for round in 0..scaled_count(FAILURES_DURING_WORK) {
-            let outcome = fail_during_work(&FailingDisk::new(kind, part, &shim, &base), op, round % 2 == 0, &mut rng);
+            let outcome = fail_during_work(&FailingDisk::new(part, &shim, &base), op, round % 2 == 0, &mut rng);
             *outcomes.entry(("at work", name(op), outcome)).or_default() += 1;
         }
     }
     for job in [Job::Fill].into_iter().chain((part == ENGINE).then_some(Job::FillAndClose)) {
         let intact = base.join(format!("{job:?}"));
         fs::create_dir(&intact).expect("makes");
-        assert!(Process::start(job, kind, &intact, 0, &[]).succeeds());
+        assert!(Process::start(job, &intact, 0, &[]).succeeds());
         for op in [Op::Read, Op::Write] {
             for round in 0..scaled_count(FAILURES_DURING_START) {
-                let failing = FailingDisk::new(kind, part, &shim, &base);
+                let failing = FailingDisk::new(part, &shim, &base);
                 copy(&intact, &failing.root);
                 let outcome = fail_during_start(&failing, op, round % 2 == 0, &mut rng);
                 *outcomes.entry(("at the start", name(op), outcome)).or_default() += 1;
             }
         }
     }
-    println!("{} on a disk that fails under {part}: {outcomes:?}", kind.name());
+    println!("on a disk that fails under {part}: {outcomes:?}");
     outcomes
 }
 

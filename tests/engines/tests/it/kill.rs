@@ -1,30 +1,19 @@
 //! Kills the process with SIGKILL at random moments: while it restores, replays, opens or repairs its engine,
 //! checkpoints, merges, writes a snapshot or removes SSTables.
 
-use granary_test_engines::engine_kind::EngineKind;
 use granary_test_engines::oracle::Oracle;
 use rand::Rng;
 
 use crate::process::{Job, Process, check};
 use crate::support::{assert_recovers, rng, scaled_count, seed, tempdir};
 
-/// Kills for each engine.
 const KILLS: u64 = 105;
 /// A directory grows with each kill. Starting with a new one after this many keeps opening fast.
 const KILLS_PER_DIRECTORY: u64 = 35;
 
 #[test]
 fn sled_survives_kills() {
-    kills(EngineKind::Sled);
-}
-
-#[test]
-fn fjall_survives_kills() {
-    kills(EngineKind::Fjall);
-}
-
-fn kills(kind: EngineKind) {
-    let seed = seed(kind.name());
+    let seed = seed("kills");
     let mut rng = rng(seed);
     let (mut killed, mut recovered, mut kept) = (0, 0, 0);
     let total = scaled_count(KILLS);
@@ -32,7 +21,7 @@ fn kills(kind: EngineKind) {
         let dir = tempdir();
         let mut oracle = Oracle::default();
         for _ in 0..KILLS_PER_DIRECTORY.min(total - killed) {
-            let mut process = Process::start(Job::RunUntilKilled, kind, dir.path(), rng.random(), &[]);
+            let mut process = Process::start(Job::RunUntilKilled, dir.path(), rng.random(), &[]);
             let lines = if rng.random_bool(0.4) { rng.random_range(1..8) } else { rng.random_range(8..60) };
             for _ in 0..lines {
                 let message = process
@@ -46,8 +35,8 @@ fn kills(kind: EngineKind) {
             process.kill();
             killed += 1;
         }
-        assert_recovers(kind, dir.path(), &mut oracle, "after the last kill");
+        assert_recovers(dir.path(), &mut oracle, "after the last kill");
     }
-    println!("{}: {killed} kills; recovered {recovered} times, {kept} times with the rows of the engine", kind.name());
+    println!("{killed} kills; recovered {recovered} times, {kept} times with the rows of the engine");
     assert!(kept * 2 > recovered, "rows are hardly ever kept: {kept} of {recovered}");
 }

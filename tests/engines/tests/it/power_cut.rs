@@ -5,7 +5,6 @@ use std::collections::BTreeMap;
 use std::fs;
 
 use granary_test_disk::{Disk, Order, PowerCut, Shim};
-use granary_test_engines::engine_kind::EngineKind;
 use granary_test_engines::oracle::Oracle;
 use granary_test_engines::replica::newest_snapshot;
 use rand::Rng;
@@ -13,35 +12,24 @@ use rand::Rng;
 use crate::process::{Job, Process};
 use crate::support::{assert_recovers, rng, scaled_count, seed, silence_engine_panics, simulate_reboot, tempdir};
 
-/// Power cuts for each engine and order.
+/// Power cuts for each order.
 const CUTS: u64 = 24;
 
 #[test]
 fn sled_is_rebuilt_after_power_cuts() {
-    let outcomes = cuts(EngineKind::Sled);
-    assert!(!outcomes.contains_key("kept"), "a sled directory is only trusted after a clean shutdown: {outcomes:?}");
-}
-
-#[test]
-fn fjall_survives_power_cuts() {
-    let outcomes = cuts(EngineKind::Fjall);
-    assert!(outcomes["kept"] > 0, "{outcomes:?}");
-}
-
-fn cuts(kind: EngineKind) -> BTreeMap<&'static str, u64> {
     silence_engine_panics();
-    let seed = seed(kind.name());
+    let seed = seed("power cuts");
     let mut rng = rng(seed);
     let temp = tempdir();
     let base = fs::canonicalize(temp.path()).expect("is there");
     let root = base.join("root");
     let disk = Disk::new(&Shim::build(&base).expect("compiles"), &root, &base.join("run")).expect("is taken");
-    assert!(Process::start(Job::RunRecorded, kind, &root, rng.random(), &disk.envs()).succeeds());
+    assert!(Process::start(Job::RunRecorded, &root, rng.random(), &disk.envs()).succeeds());
     let journal = disk.journal().expect("reads");
     let files = granary_test_disk::Files::read(&root).expect("reads");
-    assert!(journal.files(journal.len()) == files, "everything that {} does is recorded", kind.name());
+    assert!(journal.files(journal.len()) == files, "everything that sled does is recorded");
 
-    let (mut outcomes, mut oracle) = (BTreeMap::new(), Oracle::default());
+    let (mut outcomes, mut oracle) = (BTreeMap::<_, u64>::new(), Oracle::default());
     for cut in 0..scaled_count(CUTS) * 2 {
         let order = if cut % 2 == 0 { Order::Done } else { Order::Any };
         let cut = PowerCut::random(&journal, order, rng.random());
@@ -56,17 +44,16 @@ fn cuts(kind: EngineKind) -> BTreeMap<&'static str, u64> {
         assert!(found >= noted, "{cut:?}: a snapshot is durable: {found} {noted}");
         // In a node the Raft log is synced before entries are applied. Here it is computed, so all of it is there.
         fs::write(dir.join("log"), 500_u64.to_be_bytes()).expect("writes");
-        let (report, starts) = assert_recovers(kind, &dir, &mut oracle, &format!("{cut:?}"));
+        let (report, starts) = assert_recovers(&dir, &mut oracle, &format!("{cut:?}"));
         let what = match &report.state[..] {
             "clean" if report.kept_rows => "closed",
             _ if report.kept_rows => "kept",
-            "rebuilt" if kind == EngineKind::Sled => "quarantined",
-            "rebuilt" => "rejected by the engine",
+            "rebuilt" => "quarantined",
             _ => "empty",
         };
         *outcomes.entry(what).or_default() += 1;
         assert!(starts == 1, "{cut:?}: {} processes ended before one recovered", starts - 1);
     }
-    println!("{} after power cuts: {outcomes:?}", kind.name());
-    outcomes
+    println!("after power cuts: {outcomes:?}");
+    assert!(!outcomes.contains_key("kept"), "a sled directory is only trusted after a clean shutdown: {outcomes:?}");
 }

@@ -8,7 +8,6 @@ use std::process::{Child, ChildStdout, Command, Stdio};
 
 use granary_store::disk::OpenState;
 use granary_test_disk::note;
-use granary_test_engines::engine_kind::EngineKind;
 use granary_test_engines::oracle::Oracle;
 use granary_test_engines::replica::{Replica, ReplicaError, newest_snapshot};
 use rand::Rng;
@@ -17,7 +16,6 @@ use xxhash_rust::xxh3::xxh3_64;
 use crate::support::{rng, silence_engine_panics};
 
 const JOB: &str = "GRANARY_ENGINES_DEED";
-const KIND: &str = "GRANARY_ENGINES_KIND";
 const DIR: &str = "GRANARY_ENGINES_DIR";
 const SEED: &str = "GRANARY_ENGINES_SEED";
 
@@ -45,17 +43,10 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    pub(crate) fn start(
-        job: Job,
-        kind: EngineKind,
-        dir: &Path,
-        seed: u64,
-        envs: &[(std::ffi::OsString, std::ffi::OsString)],
-    ) -> Self {
+    pub(crate) fn start(job: Job, dir: &Path, seed: u64, envs: &[(std::ffi::OsString, std::ffi::OsString)]) -> Self {
         let mut child = Command::new(env::current_exe().expect("this binary"))
             .args(["--exact", "process::process", "--nocapture", "--test-threads=1"])
             .env(JOB, format!("{job:?}"))
-            .env(KIND, kind.name())
             .env(DIR, dir)
             .env(SEED, seed.to_string())
             .envs(envs.iter().cloned())
@@ -115,18 +106,18 @@ fn send(what: &str) {
 fn process() {
     let Ok(job) = env::var(JOB) else { return };
     let var = |name| env::var(name).expect("set together with the job");
-    let (kind, dir) = (EngineKind::by_name(&var(KIND)).expect("an engine"), PathBuf::from(var(DIR)));
+    let dir = PathBuf::from(var(DIR));
     let seed = var(SEED).parse().expect("a number");
     match &job[..] {
-        "Recover" => drop(recover_and_report(kind, &dir).expect("recovers, or the process ends")),
-        "RunUntilKilled" => panic!("the replica failed: {:?}", run_until_error(kind, &dir, seed)),
+        "Recover" => drop(recover_and_report(&dir).expect("recovers, or the process ends")),
+        "RunUntilKilled" => panic!("the replica failed: {:?}", run_until_error(&dir, seed)),
         "RunUntilError" => {
-            send(&format!("ends {:?}", run_until_error(kind, &dir, seed)));
+            send(&format!("ends {:?}", run_until_error(&dir, seed)));
             std::process::exit(1);
         }
-        "Fill" => fill(kind, &dir, false),
-        "FillAndClose" => fill(kind, &dir, true),
-        "RunRecorded" => run_recorded(kind, &dir, seed),
+        "Fill" => fill(&dir, false),
+        "FillAndClose" => fill(&dir, true),
+        "RunRecorded" => run_recorded(&dir, seed),
         other => panic!("unknown job: {other}"),
     }
 }
@@ -160,14 +151,13 @@ pub(crate) fn check(message: &str, oracle: &mut Oracle, what: &str) -> Option<Re
     }
 }
 
-fn recover_and_report(kind: EngineKind, dir: &Path) -> Result<Replica, ReplicaError> {
+fn recover_and_report(dir: &Path) -> Result<Replica, ReplicaError> {
     silence_engine_panics();
-    let replica = Replica::start_with_progress(kind, dir, send)?;
+    let replica = Replica::start_with_progress(dir, send)?;
     let image = xxh3_64(&replica.image()?);
     let state = match replica.engine_state {
         OpenState::CleanShutdown => "clean",
         OpenState::ProcessCrash => "same-boot",
-        OpenState::PowerLoss => "power-cut",
         OpenState::New => "fresh",
         OpenState::Quarantined { .. } => "rebuilt",
     };
@@ -177,9 +167,9 @@ fn recover_and_report(kind: EngineKind, dir: &Path) -> Result<Replica, ReplicaEr
 }
 
 /// Applies entries until something fails.
-fn run_until_error(kind: EngineKind, dir: &Path, seed: u64) -> Result<Infallible, ReplicaError> {
+fn run_until_error(dir: &Path, seed: u64) -> Result<Infallible, ReplicaError> {
     let mut rng = rng(seed);
-    let mut replica = recover_and_report(kind, dir)?;
+    let mut replica = recover_and_report(dir)?;
     loop {
         for _ in 0..rng.random_range(1..12) {
             replica.advance()?;
@@ -192,8 +182,8 @@ fn run_until_error(kind: EngineKind, dir: &Path, seed: u64) -> Result<Infallible
     }
 }
 
-fn fill(kind: EngineKind, dir: &Path, close: bool) {
-    let mut replica = Replica::start(kind, dir).expect("is new");
+fn fill(dir: &Path, close: bool) {
+    let mut replica = Replica::start(dir).expect("is new");
     while replica.applied() < 240 {
         replica.advance().expect("goes on");
         if replica.applied() == 120 {
@@ -201,7 +191,7 @@ fn fill(kind: EngineKind, dir: &Path, close: bool) {
             replica.snapshot().expect("is written");
             // Opening the engine again also writes to its files, so that these are covered.
             replica.close().expect("closes");
-            replica = Replica::start(kind, dir).expect("recovered");
+            replica = Replica::start(dir).expect("recovered");
         }
     }
     // The engine gets all rows, so that it needs a repair only if it loses some.
@@ -212,9 +202,9 @@ fn fill(kind: EngineKind, dir: &Path, close: bool) {
     std::process::exit(0);
 }
 
-fn run_recorded(kind: EngineKind, dir: &Path, seed: u64) {
+fn run_recorded(dir: &Path, seed: u64) {
     let mut rng = rng(seed);
-    let mut replica = Replica::start(kind, dir).expect("recovered");
+    let mut replica = Replica::start(dir).expect("recovered");
     for round in 1..=500 {
         replica.advance().expect("goes on");
         if round % 8 == 0 {
@@ -228,7 +218,7 @@ fn run_recorded(kind: EngineKind, dir: &Path, seed: u64) {
         }
         if round == 200 {
             replica.close().expect("closes");
-            replica = Replica::start(kind, dir).expect("starts after a clean shutdown");
+            replica = Replica::start(dir).expect("starts after a clean shutdown");
         }
     }
     assert!(replica.store().status().loaded_bytes > 0, "the history has loads");

@@ -6,7 +6,6 @@ use std::path::Path;
 use std::sync::Once;
 
 use granary_test_disk::Files;
-use granary_test_engines::engine_kind::EngineKind;
 use granary_test_engines::oracle::Oracle;
 use granary_test_engines::replica::Replica;
 pub(crate) use granary_test_engines::replica::tempdir;
@@ -35,15 +34,14 @@ pub(crate) fn rng(seed: u64) -> StdRng {
     StdRng::seed_from_u64(seed)
 }
 
-/// Hides the panics of engines, which are expected and caught.
+/// Hides the panics of sled, which are expected and caught.
 pub(crate) fn silence_engine_panics() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
         let previous_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |panic| {
-            let engines = ["/sled-", "/fjall-", "/lsm-tree-", "/sfa-"];
             let from = panic.location().map_or("", |location| location.file());
-            if !engines.iter().any(|engine| from.contains(engine)) {
+            if !from.contains("/sled-") {
                 previous_hook(panic);
             }
         }));
@@ -72,9 +70,9 @@ const STARTS_MAX: u32 = 7;
 
 /// Recovers the directory in child processes and compares the result with the replica that was never interrupted.
 /// Returns the report and the number of processes that it took.
-pub(crate) fn assert_recovers(kind: EngineKind, dir: &Path, oracle: &mut Oracle, what: &str) -> (Report, u32) {
+pub(crate) fn assert_recovers(dir: &Path, oracle: &mut Oracle, what: &str) -> (Report, u32) {
     for starts in 1..=STARTS_MAX {
-        if let Some(report) = Process::start(Job::Recover, kind, dir, 0, &[]).checked_report(oracle, what) {
+        if let Some(report) = Process::start(Job::Recover, dir, 0, &[]).checked_report(oracle, what) {
             return (report, starts);
         }
     }
@@ -82,8 +80,8 @@ pub(crate) fn assert_recovers(kind: EngineKind, dir: &Path, oracle: &mut Oracle,
 }
 
 /// Runs a replica in this process up to `index`, takes a snapshot, and stops cleanly.
-pub(crate) fn run_to(kind: EngineKind, dir: &Path, index: u64) {
-    let mut replica = Replica::start(kind, dir).expect("recovers");
+pub(crate) fn run_to(dir: &Path, index: u64) {
+    let mut replica = Replica::start(dir).expect("recovers");
     while replica.applied() < index {
         replica.advance().expect("goes on");
     }
