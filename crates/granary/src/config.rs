@@ -16,7 +16,7 @@ pub(crate) use keys::Config;
 use keys::{ObjectStore, Tls};
 pub(crate) use layers::{Mistakes, Sources, load};
 pub(crate) use reference::{print, reference};
-pub(crate) use setting::{Engine, LogFormat, SecretRef};
+pub(crate) use setting::{LogFormat, SecretRef};
 pub(crate) use units::ByteCount;
 
 impl Tls {

@@ -428,7 +428,7 @@ fn invalid_usage_exits_with_2_and_no_connection_with_4() {
         &["put", "users"],
         &["put", "users", "novalue"],
         &["get", "users", "1", "--consistency", "strong"],
-        &["config", "--set", "node.storage_engine=abacus"],
+        &["config", "--set", "log.format=abacus"],
         &["config", "--config", "/no/such/file.toml"],
         &["get", "users", "1", "--endpoint", "not a url"],
         &["get", "users", "1", "--endpoint", "ftp://127.0.0.1:1"],
@@ -492,9 +492,9 @@ fn all_mistakes_in_the_configuration_are_reported_at_once() {
 #[test]
 fn config_prints_the_configuration_in_effect() {
     let mut command = granary(&["config", "--output", "json", "--set", "log.format=json"]);
-    let output = command.env("GRANARY__NODE__STORAGE_ENGINE", "memory").output().expect("the binary runs");
+    let output = command.env("GRANARY__NODE__ZONE", "north").output().expect("the binary runs");
     let config: serde_json::Value = serde_json::from_slice(&output.stdout).expect("one JSON object");
-    assert_eq!((&config["node"]["storage_engine"], &config["log"]["format"]), (&"memory".into(), &"json".into()));
+    assert_eq!((&config["node"]["zone"], &config["log"]["format"]), (&"north".into(), &"json".into()));
     assert_eq!(text(&output.stderr), "");
     assert_eq!(code(&run(&["--help"])), 0);
     assert_eq!(code(&run(&["--version"])), 0);

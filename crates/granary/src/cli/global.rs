@@ -21,7 +21,7 @@ pub(crate) struct Global {
     /// TOML file with the configuration of the roles (see `granary config --reference`)
     #[arg(long, global = true, env = "GRANARY_CONFIG", value_name = "FILE")]
     pub(crate) config: Option<PathBuf>,
-    /// Set a configuration key, such as `--set node.storage_engine=memory`; can be repeated
+    /// Set a configuration key, such as `--set log.format=json`; can be repeated
     #[arg(long = "set", global = true, value_name = "SECTION.KEY=VALUE")]
     pub(crate) set: Vec<String>,
     /// URL of a router, for the client commands

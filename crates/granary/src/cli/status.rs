@@ -161,7 +161,6 @@ fn to_json(state: &ClusterState) -> serde_json::Value {
             "state_hash": replica.state_hash,
             "state_hash_index": replica.state_hash_index,
             "change_log_digest": replica.change_log_digest,
-            "engine": replica.engine,
             "engine_verified": replica.engine_verified,
             "row_bytes": replica.row_bytes,
             "sstable_bytes": replica.sstable_bytes,

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use toml::Value;
 
-use super::setting::{Engine, LogFormat, SecretRef, Setting};
+use super::setting::{LogFormat, SecretRef, Setting};
 use super::units::ByteCount;
 
 /// A configuration key.
@@ -110,16 +110,11 @@ keys! {
              name. The Helm chart sets it, and `granary dev` ignores it.",
         snapshot_bytes_per_second: ByteCount = ByteCount(node().consensus.snapshot_bytes_per_second) =>
             "Highest rate at which a snapshot is sent to one new or lagging replica.",
-        storage_engine: Engine = Engine::Sled =>
-            "Storage engine of the online store. docs/operations/engines.md compares them. If it changes, the node removes the \
-             old engine's directory at its next start and rebuilds the rows.",
         memtable_bytes: Option<ByteCount> = None =>
             "Limit of the memtables of all replicas together, which hold writes until they are flushed to the \
              storage engine. Defaults to 10 % of the memory budget.",
         sled_cache_bytes: Option<ByteCount> = None =>
             "Size of sled's page cache. Defaults to 10 % of the memory budget.",
-        fjall_cache_bytes: Option<ByteCount> = None =>
-            "Size of fjall's block cache and memtables. Defaults to 10 % of the memory budget.",
         row_cache_bytes: Option<ByteCount> = None =>
             "Limit of the row caches of all replicas together. Defaults to 10 % of the memory budget. They shrink \
              while the process uses more than 80 % of its memory.",

@@ -8,6 +8,9 @@ use toml::{Table, Value};
 use super::keys::{KEYS, Key, variable};
 use super::{Config, rules};
 
+/// The advice for an unknown name, which may be one that an earlier release had.
+const REMOVE_IT: &str = ", remove it or correct its name";
+
 /// Where the configuration comes from, in addition to the defaults.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Sources {
@@ -101,7 +104,7 @@ impl Loader {
             let set = KEYS
                 .iter()
                 .find(|key| variable(&key.path()) == *name)
-                .ok_or_else(|| "no configuration key has this variable".to_owned())
+                .ok_or_else(|| format!("no configuration key has this variable{REMOVE_IT}"))
                 .and_then(|key| (key.set_text)(&mut self.config, value));
             self.mistakes.extend(set.err().map(|mistake| format!("{name}: {mistake}")));
         }
@@ -109,7 +112,7 @@ impl Loader {
 
     fn apply_flags(&mut self, flags: &[(String, String, String)]) {
         for (flag, path, value) in flags {
-            let set = find(path).ok_or_else(|| format!("unknown key {path}")).and_then(|key| {
+            let set = find(path).ok_or_else(|| format!("unknown key {path}{REMOVE_IT}")).and_then(|key| {
                 (key.set_text)(&mut self.config, value).map_err(|mistake| format!("{path}: {mistake}"))
             });
             self.mistakes.extend(set.err().map(|mistake| format!("{flag}: {mistake}")));
@@ -135,12 +138,12 @@ fn names(section: &str) -> impl Iterator<Item = &'static str> {
     KEYS.iter().filter(move |key| key.section == section).map(|key| key.name)
 }
 
-/// Suggests the known name that is most similar to `given`, if it differs in at most two letters.
+/// Suggests the known name that is most similar to `given`, if it differs in at most two letters, or else to remove it.
 fn suggest<'a>(given: &str, known: impl Iterator<Item = &'a str>) -> String {
     let nearest = known.map(|word| (distance(given, word), word)).min();
     match nearest {
         Some((1..=2, word)) => format!(", did you mean {word}"),
-        _ => String::new(),
+        _ => REMOVE_IT.to_owned(),
     }
 }
 
@@ -165,7 +168,7 @@ mod tests {
     use std::io::Write;
     use std::time::Duration;
 
-    use super::super::{ByteCount, Engine};
+    use super::super::ByteCount;
     use super::*;
 
     fn file(text: &str) -> tempfile::NamedTempFile {
@@ -186,7 +189,7 @@ mod tests {
     #[test]
     fn later_layers_override_earlier_ones() {
         let file = file(
-            "[node]\nstorage_engine = 'memory'\nmemtable_bytes = '8MiB'\nrow_cache_bytes = 4096\n\
+            "[node]\nzone = 'north'\nmemtable_bytes = '8MiB'\nrow_cache_bytes = 4096\n\
              [router]\nrequest_timeout = '3s'\n",
         );
         let mut sources = sources(&file);
@@ -198,7 +201,7 @@ mod tests {
         sources.flag("--timeout", "router.request_timeout", Some("4s"));
         sources.flag("--listen", "router.listen", None::<String>);
         let config = load(&sources).expect("no mistakes");
-        assert_eq!(config.node.storage_engine, Engine::Memory);
+        assert_eq!(config.node.zone.as_deref(), Some("north"));
         assert_eq!(config.node.memtable_bytes, Some(ByteCount::mib(16)));
         assert_eq!(config.node.row_cache_bytes, Some(ByteCount(4096)));
         assert_eq!(config.cluster.seeds, ["a:1", "b:2", "c:3"]);
@@ -208,7 +211,7 @@ mod tests {
     #[test]
     fn all_mistakes_are_reported_at_once() {
         let file = file(
-            "top = 1\n[node]\nstorage_engin = 'sled'\nchange_log_seal_interval = 2\n\
+            "top = 1\n[node]\nmemtable_byte = '8MiB'\nchange_log_seal_interval = 2\n\
              [cluster]\nshards = 'many'\nreplicas = 2\n[roter]\n",
         );
         let mut sources = sources(&file);
@@ -220,7 +223,7 @@ mod tests {
         let mistakes = load(&sources).expect_err("nine mistakes").0;
         for part in [
             "top: expected a section [top], got integer",
-            "node.storage_engin: unknown key, did you mean storage_engine",
+            "node.memtable_byte: unknown key, did you mean memtable_bytes",
             "node.change_log_seal_interval: expected time, got integer",
             "cluster.shards: expected a whole number, got string",
             "roter: unknown section, did you mean router",
@@ -232,6 +235,17 @@ mod tests {
             assert!(mistakes.iter().any(|mistake| mistake.contains(part)), "{part:?} is missing in {mistakes:#?}");
         }
         assert_eq!(mistakes.len(), 9, "{mistakes:#?}");
+    }
+
+    #[test]
+    fn a_key_that_no_longer_exists_must_be_removed() {
+        let file = file("[node]\nstorage_engine = 'fjall'\nfjall_cache_bytes = '1GiB'\n");
+        let mut sources = sources(&file);
+        sources.environment = vec![("GRANARY__NODE__STORAGE_ENGINE".to_owned(), "sled".to_owned())];
+        sources.flag("--set", "node.storage_engine", Some("memory"));
+        let mistakes = load(&sources).expect_err("four mistakes").0;
+        assert_eq!(mistakes.len(), 4, "{mistakes:#?}");
+        assert!(mistakes.iter().all(|mistake| mistake.contains("remove it")), "{mistakes:#?}");
     }
 
     #[test]

@@ -173,39 +173,6 @@ impl<T: Setting> Setting for Option<T> {
     }
 }
 
-/// The storage engine of the online store.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Engine {
-    /// sled, on disk.
-    Sled,
-    /// fjall, on disk.
-    Fjall,
-    /// In memory, for tests and small machines. Rebuilt from snapshot and Raft log at every start.
-    Memory,
-}
-
-impl Setting for Engine {
-    const KIND: &'static str = "sled, fjall or memory";
-
-    fn from_text(text: &str) -> Result<Self, String> {
-        match text {
-            "sled" => Ok(Self::Sled),
-            "fjall" => Ok(Self::Fjall),
-            "memory" => Ok(Self::Memory),
-            other => Err(format!("{other:?} is neither sled nor fjall nor memory")),
-        }
-    }
-
-    fn show(&self) -> Option<Value> {
-        let name = match self {
-            Self::Sled => "sled",
-            Self::Fjall => "fjall",
-            Self::Memory => "memory",
-        };
-        Some(Value::String(name.to_owned()))
-    }
-}
-
 /// The format of log lines.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum LogFormat {

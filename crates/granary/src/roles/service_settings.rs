@@ -11,7 +11,7 @@ use prometheus::Registry;
 use tokio::runtime::{Builder, Handle, Runtime as TokioRuntime};
 
 use super::kms::Kms;
-use crate::config::{ByteCount, Config, Engine};
+use crate::config::{ByteCount, Config};
 use crate::memory::{self, MemoryBudget};
 
 /// Creates the settings of the services of one process.
@@ -56,11 +56,6 @@ impl<'a> ServiceSettings<'a> {
         settings.node_lost_after = cluster.node_lost_after;
         settings.moves_max = cluster.max_moves as usize;
         settings.consensus.snapshot_bytes_per_second = node.snapshot_bytes_per_second.0;
-        settings.engine = match node.storage_engine {
-            Engine::Sled => granary_node::EngineKind::Sled,
-            Engine::Fjall => granary_node::EngineKind::Fjall,
-            Engine::Memory => granary_node::EngineKind::Memory,
-        };
         settings.seal_interval = node.change_log_seal_interval;
         settings.seal_bytes = node.change_log_seal_bytes.0;
         settings.expiry_interval = node.expiry_interval;
@@ -91,7 +86,6 @@ impl<'a> ServiceSettings<'a> {
         settings.memory = self.memory_use.clone();
         settings.shard.change_log_budget_bytes = or(node.change_log_budget_bytes, memory.data(30));
         settings.sled_cache_bytes = or(node.sled_cache_bytes, memory.cache(10));
-        settings.fjall_cache_bytes = or(node.fjall_cache_bytes, memory.cache(10));
         settings.shard.memtable_bytes = size(or(node.memtable_bytes, memory.cache(10)));
         settings.shard.checkpoint_bytes = settings.shard.memtable_bytes / 4;
         settings.shard.row_cache_bytes = size(or(node.row_cache_bytes, memory.cache(10)));
