@@ -1,8 +1,6 @@
 //! Record versions, and the one rule that decides which of two versions is newer.
 //!
-//! A [`Cell`] is the stored state of one record: its newest version and its last reset. Cells form a join semilattice
-//! under [`Cell::merge`] (commutative, associative, idempotent). So the result does not depend on the order in which
-//! versions arrive, in online writes, moves of slots, compaction and verification.
+//! A [`Cell`] is the stored state of one record: its newest version and its last reset.
 
 use std::cmp::Ordering;
 use std::fmt;
@@ -63,39 +61,34 @@ pub struct Versioned<T> {
     pub value: Option<T>,
 }
 
-/// The stored state of one record, which can be merged in any order (a join semilattice).
+/// The stored state of one record.
 ///
-/// The newest version and the last reset alone would not be enough. Take a put with event time 10 and stamp 1, a put
-/// with event time 5 and stamp 3, and a reset with stamp 2. Only the second put survives the reset, but it would be
-/// lost if the two puts were merged first and only the newer one were kept. So a cell also keeps the versions that the
-/// newest one *shadows*: those with older event times and later stamps, which a reset that arrives later could uncover.
-/// If no earlier stamp can still arrive, [`Cell::drop_shadowed`] drops them and one version is left. That is the case
-/// unless the slot is being moved, because stamps are applied in order.
+/// Puts and soft deletes can be merged in any order. A reset must be merged before all versions with later stamps,
+/// because a cell forgets the versions that the reset would uncover. A shard applies its writes in the order of their
+/// stamps.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cell<T> {
     /// The stamp of the last hard delete. It permanently hides all versions with this stamp or an earlier one.
     pub reset: Option<WriteStamp>,
     /// The version that no other supersedes (ON-1), stamped after `reset`.
     pub latest: Option<Versioned<T>>,
-    /// Versions by descending event time and ascending stamp.
-    pub shadowed: Vec<Versioned<T>>,
 }
 
 impl<T> Default for Cell<T> {
     fn default() -> Self {
-        Self { reset: None, latest: None, shadowed: Vec::new() }
+        Self { reset: None, latest: None }
     }
 }
 
 impl<T> Cell<T> {
     /// The cell of one put or soft delete.
     pub fn of(version: Version, value: Option<T>) -> Self {
-        Self { reset: None, latest: Some(Versioned { version, value }), shadowed: Vec::new() }
+        Self { reset: None, latest: Some(Versioned { version, value }) }
     }
 
     /// The cell of one hard delete.
     pub fn reset_at(stamp: WriteStamp) -> Self {
-        Self { reset: Some(stamp), latest: None, shadowed: Vec::new() }
+        Self { reset: Some(stamp), latest: None }
     }
 
     /// Whether merging this version would replace [`Self::latest`].
@@ -107,26 +100,13 @@ impl<T> Cell<T> {
     /// Merges two cells of one record.
     #[must_use]
     pub fn merge(self, other: Self) -> Self {
-        let reset = self.reset.max(other.reset);
-        let (a, b) = (self.latest.into_iter().chain(self.shadowed), other.latest.into_iter().chain(other.shadowed));
-        let mut versions: Vec<Versioned<T>> =
-            a.chain(b).filter(|versioned| reset.is_none_or(|reset| versioned.version.stamp > reset)).collect();
-        versions.sort_by_key(|versioned| std::cmp::Reverse(versioned.version));
-        let mut stamped_last = None;
-        versions.retain(|versioned| {
-            let uncoverable = stamped_last.is_none_or(|last| versioned.version.stamp > last);
-            stamped_last = stamped_last.max(Some(versioned.version.stamp));
-            uncoverable
-        });
-        let mut versions = versions.into_iter();
-        Self { reset, latest: versions.next(), shadowed: versions.collect() }
-    }
-
-    /// Drops the shadowed versions. Only correct if every stamp that can still arrive is later than all merged so far.
-    #[must_use]
-    pub fn drop_shadowed(mut self) -> Self {
-        self.shadowed.clear();
-        self
+        let mut merged = Self { reset: self.reset.max(other.reset), latest: None };
+        for versioned in self.latest.into_iter().chain(other.latest) {
+            if merged.accepts(&versioned.version) {
+                merged.latest = Some(versioned);
+            }
+        }
+        merged
     }
 
     /// The row, if the record exists and is not deleted. The caller checks whether it has expired.
@@ -167,11 +147,6 @@ mod tests {
         }
 
         #[test]
-        fn merge_is_associative(a in cells(), b in cells(), c in cells()) {
-            prop_assert_eq!(a.clone().merge(b.clone()).merge(c.clone()), a.merge(b.merge(c)));
-        }
-
-        #[test]
         fn merge_is_idempotent(a in cells(), b in cells()) {
             let joined = a.clone().merge(b.clone());
             prop_assert_eq!(joined.clone().merge(a).merge(b), joined);
@@ -187,15 +162,15 @@ mod tests {
     }
 
     proptest! {
-        /// A shard does this with a slot that is not being moved: it applies stamps in order and drops shadowed
-        /// versions after each.
         #[test]
-        fn dropping_shadowed_versions_in_stamp_order_must_not_change_the_result(mut stamps in proptest::collection::vec(0_u64..40, 0..20)) {
-            stamps.sort_unstable();
-            stamps.dedup();
-            let joined = stamps.iter().map(|stamp| write(*stamp)).fold(Cell::default(), Cell::merge);
-            let dropped = stamps.iter().map(|stamp| write(*stamp)).fold(Cell::default(), |a, b| a.merge(b).drop_shadowed());
-            prop_assert_eq!(joined.drop_shadowed(), dropped);
+        fn merging_in_stamp_order_must_keep_the_newest_version_after_the_last_reset(
+            stamps in proptest::collection::btree_set(0_u64..40, 0..20),
+        ) {
+            let writes = || stamps.iter().copied().map(write);
+            let reset = writes().filter_map(|cell| cell.reset).max();
+            let versions = writes().filter_map(|cell| cell.latest).filter(|it| Some(it.version.stamp) > reset);
+            let expected = Cell { reset, latest: versions.max_by_key(|it| it.version) };
+            prop_assert_eq!(writes().fold(Cell::default(), Cell::merge), expected);
         }
     }
 
@@ -207,15 +182,6 @@ mod tests {
             // At most one step before the proposal, and at most one step later than necessary.
             prop_assert!(next + step > proposed && next < proposed.max(last + 1) + step, "{}", next);
         }
-    }
-
-    #[test]
-    fn late_reset_must_uncover_a_shadowed_version() {
-        let newer_event = Cell::of(version(10, 1), Some(1));
-        let reset = Cell::reset_at(WriteStamp(2));
-        let later_write = Cell::of(version(5, 3), Some(3));
-        let cell = later_write.merge(newer_event).merge(reset);
-        assert_eq!(cell.live(), Some(&3));
     }
 
     #[test]

@@ -163,7 +163,6 @@ fn digest_of(key: &[u8], body: &[u8]) -> u128 {
 /// A cell as stored.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct StoredCell {
-    /// Has no shadowed versions.
     pub(crate) cell: Cell<Bytes>,
     /// Whether the latest version came from a bulk load. Such a cell is not written to the storage engine.
     pub(crate) is_loaded: bool,
@@ -202,7 +201,7 @@ impl StoredCell {
         Self {
             is_online_only: self.is_online_only && self.newest_delete_time() > Some(version.event_time),
             forgotten_delete_time: self.forgotten_delete_time.filter(|time| *time > version.event_time),
-            cell: self.cell.merge(Cell::of(version, row)).drop_shadowed(),
+            cell: self.cell.merge(Cell::of(version, row)),
             is_expired: false,
             is_loaded: false,
             origin: None,
@@ -291,7 +290,7 @@ impl StoredCell {
     }
 
     fn reset(self, stamp: WriteStamp) -> Self {
-        Self { cell: self.cell.merge(Cell::reset_at(stamp)).drop_shadowed(), ..Self::default() }
+        Self { cell: self.cell.merge(Cell::reset_at(stamp)), ..Self::default() }
     }
 
     /// Encodes the cell for storage.
@@ -371,7 +370,7 @@ impl StoredCell {
         let forgotten_delete_time = if format & FORGOTTEN_DELETE == 0 { None } else { Some(get_time(&mut body)?) };
         let latest = version.map(|version| Versioned { version, value: (!has(NO_ROW)).then_some(body) });
         Some(Self {
-            cell: Cell { reset, latest, shadowed: Vec::new() },
+            cell: Cell { reset, latest },
             is_loaded: has(LOADED),
             is_expired: has(EXPIRED),
             is_reverted: has(REVERTED),

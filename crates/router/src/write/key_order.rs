@@ -139,7 +139,7 @@ mod tests {
                 _ => Cell::of(version, Some(sequenced.number)),
             };
             let before = cells.remove(&sequenced.key()).unwrap_or_default();
-            cells.insert(sequenced.key(), before.merge(cell).drop_shadowed());
+            cells.insert(sequenced.key(), before.merge(cell));
         }
         cells.into_iter().map(|(key, cell)| (key, cell.live().copied())).collect()
     }
