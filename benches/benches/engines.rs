@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use granary_store::disk::OpenedEngine;
 use granary_store::{Engine, Tree};
+use granary_store_sled::OpenedEngine;
 
 const ROWS: u64 = 200_000;
 const VALUE_LEN: usize = 400;

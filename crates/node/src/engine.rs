@@ -36,7 +36,7 @@ const SHUTDOWN_WAIT: Duration = Duration::from_secs(2);
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Error {
     #[error(transparent)]
-    Directory(#[from] granary_store::disk::Error),
+    Directory(#[from] granary_store_sled::Error),
     #[error(transparent)]
     Engine(#[from] granary_store::Error),
     #[error("run a thread")]

@@ -5,46 +5,25 @@
 //! directory may fail to open, or open with stale data and no error. Damage shows as an error, a panic or a hang.
 //! Therefore:
 //!
-//! - [`granary_store::disk`] inspects the directory before sled opens it, and quarantines it if it was in use when the
+//! - [`open()`] inspects the directory before sled opens it, and quarantines it if it was in use when the
 //!   machine stopped. It also catches panics and hangs, and marks a damaged directory as corrupt.
 //! - Pairs are inserted one by one in key order. `apply_batch` and transactions are not used: they
 //!   take a lock for the whole process and write up to ten times as many bytes.
 //!
 //! One directory holds one sled database for the whole node, with one tree per replica.
 
-use std::path::Path;
-use std::time::Duration;
-
-use granary_store::disk;
-
 mod database;
+mod database_dir;
+mod engine;
+mod error;
+mod guard;
+mod health;
 mod open;
+mod settings;
 
-pub use granary_store::disk::{Error, OpenState, OpenedEngine};
-
-/// Settings of the sled engine.
-#[derive(Debug, Clone)]
-pub struct Settings {
-    /// Size of sled's page cache. Reads become about four times slower when it is smaller than twice the raw size of
-    /// the node's rows.
-    pub cache_capacity_bytes: u64,
-    /// How often sled's thread writes out and fsyncs buffered data. After the process is killed, about this much is
-    /// repaired from the SSTables.
-    pub flush_interval: Duration,
-    /// How long opening a small directory may take before it is quarantined. A large one gets more time, because sled
-    /// reads the log written since it was last opened, at about 0.7 s per GB.
-    pub open_timeout: Duration,
-}
-
-impl Default for Settings {
-    fn default() -> Self {
-        Self {
-            cache_capacity_bytes: 256 << 20,
-            flush_interval: Duration::from_millis(500),
-            open_timeout: Duration::from_secs(60),
-        }
-    }
-}
+pub use error::Error;
+pub use open::{OpenState, OpenedEngine, open, remove, reset};
+pub use settings::Settings;
 
 /// Estimates sled's memory, which sled does not report, from the number and the bytes of its pairs.
 pub fn estimate_memory(cache_capacity_bytes: u64, pairs: u64, pair_bytes: u64) -> u64 {
@@ -57,12 +36,4 @@ pub fn estimate_memory(cache_capacity_bytes: u64, pairs: u64, pair_bytes: u64) -
     const CACHED_BYTES_PER_PAIR: u64 = 130;
     let cached = (pair_bytes + pairs * CACHED_BYTES_PER_PAIR).min(cache_capacity_bytes + UNCOUNTED_BYTES);
     FIXED_BYTES + cached + pairs * INDEX_BYTES_PER_PAIR
-}
-
-/// Opens the engine in `dir`, which is created if it is missing, and reports the state of its trees.
-///
-/// # Errors
-/// When the directory is already open or the file system returns an error (permission, space, too many open files).
-pub fn open(dir: &Path, settings: &Settings) -> Result<OpenedEngine, Error> {
-    disk::open(dir, open::SledFactory(settings.clone()))
 }

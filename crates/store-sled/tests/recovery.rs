@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use granary_store::Engine;
-use granary_store_sled::{Error, OpenState, OpenedEngine, Settings, open};
+use granary_store_sled::{Error, OpenState, OpenedEngine, Settings, open, reset};
 
 fn open_default(dir: &Path) -> OpenedEngine {
     open(dir, &Settings::default()).expect("opens")
@@ -183,9 +183,9 @@ fn a_reset_deletes_the_database_and_what_was_quarantined() {
     fs::create_dir(parent.path().join("engine.untrusted-1")).expect("makes");
     let first = open_default(&dir);
     write_pairs(&first.engine, b"1");
-    assert!(matches!(granary_store::disk::reset(&dir), Err(Error::InUse { .. })));
+    assert!(matches!(reset(&dir), Err(Error::InUse { .. })));
     first.engine.close().expect("closes");
-    granary_store::disk::reset(&dir).expect("resets");
+    reset(&dir).expect("resets");
     assert_eq!(names(parent.path()), ["engine", "engine.lock"]);
     assert_eq!(names(&dir), ["clean", "db-3"]);
     assert!(values(&open_default(&dir).engine).is_empty());

@@ -5,7 +5,9 @@
 //!
 //! - [`memory`] is the engine for simulation and tests. It can lose everything that was not flushed.
 //! - [`conformance`] is the test suite that every engine passes.
-//! - [`disk`] opens the directory of an engine on disk safely.
+//! - [`disk`] reads the free space of a disk.
+//!
+//! The engine of a node is `granary-store-sled`.
 
 use std::fmt;
 use std::sync::Arc;

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use granary_store::disk::{Error, OpenedEngine};
+use granary_store_sled::{Error, OpenedEngine};
 
 /// Opens sled in a directory, with a cache that cannot hold everything and with frequent flushes.
 ///

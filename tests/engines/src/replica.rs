@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use granary_online_store::{Error, Settings, ShardStore};
 use granary_store::Engine;
-use granary_store::disk::OpenState;
+use granary_store_sled::OpenState;
 
 use crate::engine;
 use crate::history::entry;
@@ -59,7 +59,7 @@ pub struct Replica {
 #[derive(Debug)]
 pub enum ReplicaError {
     /// The engine's directory could not be opened.
-    Open(granary_store::disk::Error),
+    Open(granary_store_sled::Error),
     /// The engine failed.
     Engine(granary_store::Error),
     /// The store failed.

@@ -5,8 +5,8 @@
 use std::sync::Arc;
 
 use granary_store::Engine;
-use granary_store::disk::{self, OpenState};
 use granary_store::memory::MemoryEngine;
+use granary_store_sled::{Error, OpenState};
 
 use crate::Settings;
 
@@ -26,14 +26,14 @@ pub(super) fn is_on_disk(settings: &Settings) -> bool {
 }
 
 /// Blocks, for minutes if sled has a long log.
-pub(super) fn open(settings: &Settings) -> Result<Opened, disk::Error> {
+pub(super) fn open(settings: &Settings) -> Result<Opened, Error> {
     if let Some(simulated) = &settings.simulated {
         return Ok(Opened { engine: Arc::clone(&simulated.engine), empty_because: None });
     }
     if settings.is_engine_in_memory {
         return Ok(Opened { engine: Arc::new(MemoryEngine::new()), empty_because: None });
     }
-    let had_fjall = disk::remove(&settings.data_dir.join(FJALL))?;
+    let had_fjall = granary_store_sled::remove(&settings.data_dir.join(FJALL))?;
     let sled = granary_store_sled::Settings { cache_capacity_bytes: settings.sled_cache_bytes, ..Default::default() };
     let opened = granary_store_sled::open(&settings.data_dir.join(SLED), &sled)?;
     let empty_because = match opened.state {
@@ -46,10 +46,10 @@ pub(super) fn open(settings: &Settings) -> Result<Opened, disk::Error> {
 }
 
 /// Deletes all data of the engine, which must be closed.
-pub(super) fn reset(settings: &Settings) -> Result<(), disk::Error> {
+pub(super) fn reset(settings: &Settings) -> Result<(), Error> {
     // A purge can come before the first open, and must leave no copy of a record.
-    disk::remove(&settings.data_dir.join(FJALL))?;
-    disk::reset(&settings.data_dir.join(SLED))
+    granary_store_sled::remove(&settings.data_dir.join(FJALL))?;
+    granary_store_sled::reset(&settings.data_dir.join(SLED))
 }
 
 #[cfg(test)]

@@ -4,8 +4,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use granary_store::disk::OpenState;
 use granary_store::{Engine, conformance};
+use granary_store_sled::OpenState;
 use granary_test_engines::engine;
 
 use crate::support::tempdir;

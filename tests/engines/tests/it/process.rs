@@ -6,7 +6,7 @@ use std::io::{BufRead, BufReader, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Child, ChildStdout, Command, Stdio};
 
-use granary_store::disk::OpenState;
+use granary_store_sled::OpenState;
 use granary_test_disk::note;
 use granary_test_engines::oracle::Oracle;
 use granary_test_engines::replica::{Replica, ReplicaError, newest_snapshot};

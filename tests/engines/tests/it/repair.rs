@@ -13,8 +13,8 @@ fn a_replica_loses_nothing_when_its_engine_is_removed() {
         let (report, _) = assert_recovers(dir, &mut oracle, "without an engine");
         assert!(!report.kept_rows, "the new engine starts empty");
         run_to(dir, round * 200);
-        assert!(granary_store::disk::remove(&dir.join("engine")).expect("removes"));
-        assert!(!granary_store::disk::remove(&dir.join("engine")).expect("nothing is left"));
+        assert!(granary_store_sled::remove(&dir.join("engine")).expect("removes"));
+        assert!(!granary_store_sled::remove(&dir.join("engine")).expect("nothing is left"));
     }
 }
 

@@ -18,7 +18,7 @@ use std::fs::{self, File, TryLockError};
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
-use super::Error;
+use crate::Error;
 
 const CLEAN: &str = "clean";
 const BOOT_ID: &str = "boot_id";
@@ -35,7 +35,7 @@ const BOOT_ID_SOURCE: &str = "/proc/sys/kernel/random/boot_id";
 
 /// How the last process left the database, according to the files around it.
 #[derive(Debug, PartialEq, Eq)]
-pub enum PreviousRun {
+pub(crate) enum PreviousRun {
     /// There is no database.
     None,
     /// The database was closed.
@@ -53,7 +53,7 @@ pub enum PreviousRun {
 
 /// The directory of an engine's database, locked for this process.
 #[derive(Debug)]
-pub struct DatabaseDir {
+pub(crate) struct DatabaseDir {
     dir: PathBuf,
     parent: PathBuf,
     name: OsString,
@@ -65,7 +65,7 @@ impl DatabaseDir {
     ///
     /// # Errors
     /// `InUse`, `Io`.
-    pub fn lock(dir: &Path) -> Result<Self, Error> {
+    pub(crate) fn lock(dir: &Path) -> Result<Self, Error> {
         let wrong = || Error::Io {
             doing: "name engine directory",
             path: dir.into(),
@@ -90,7 +90,7 @@ impl DatabaseDir {
     ///
     /// # Errors
     /// `Io`.
-    pub fn inspect(&self) -> Result<PreviousRun, Error> {
+    pub(crate) fn inspect(&self) -> Result<PreviousRun, Error> {
         let names = file_names(&self.dir)?;
         if names.is_empty() {
             return Ok(PreviousRun::None);
@@ -119,7 +119,7 @@ impl DatabaseDir {
     ///
     /// # Errors
     /// `Io`.
-    pub fn mark_in_use(&self) -> Result<(), Error> {
+    pub(crate) fn mark_in_use(&self) -> Result<(), Error> {
         self.write_file(STARTS, (self.start_count() + 1).to_string().as_bytes())?;
         self.write_file(BOOT_ID, boot_id().unwrap_or_default().as_bytes())?;
         remove_if_there(&self.dir.join(CLEAN))?;
@@ -130,7 +130,7 @@ impl DatabaseDir {
     ///
     /// # Errors
     /// `Io`.
-    pub fn reset_start_count(&self) -> Result<(), Error> {
+    pub(crate) fn reset_start_count(&self) -> Result<(), Error> {
         remove_if_there(&self.dir.join(STARTS))
     }
 
@@ -142,7 +142,7 @@ impl DatabaseDir {
     ///
     /// # Errors
     /// `Io`.
-    pub fn create_database(&self) -> Result<PathBuf, Error> {
+    pub(crate) fn create_database(&self) -> Result<PathBuf, Error> {
         let database = self.database_path(self.next_number()?);
         fs::create_dir_all(&database).map_err(io_error("create directory", &database))?;
         self.mark_in_use()?;
@@ -151,7 +151,7 @@ impl DatabaseDir {
     }
 
     /// Replaces all data by an empty database that is closed.
-    pub(super) fn reset(&self) -> Result<(), Error> {
+    pub(crate) fn reset(&self) -> Result<(), Error> {
         let database = self.database_path(self.next_number()?);
         // One step, so that no engine opens what a crash has left half deleted.
         if self.dir.exists() {
@@ -167,7 +167,7 @@ impl DatabaseDir {
     ///
     /// # Errors
     /// `Io`.
-    pub fn quarantine(&self) -> Result<PathBuf, Error> {
+    pub(crate) fn quarantine(&self) -> Result<PathBuf, Error> {
         let moved_to = sibling(&self.parent, &self.name, &format!("{QUARANTINED}{}", self.next_number()?));
         let older = self.quarantined()?;
         fs::rename(&self.dir, &moved_to).map_err(io_error("quarantine", &self.dir))?;
@@ -178,12 +178,12 @@ impl DatabaseDir {
         Ok(moved_to)
     }
 
-    /// Marks a database that its engine has closed as cleanly shut down. Fsyncs each of its files first, because not
-    /// every engine's own flush reaches the disk.
+    /// Marks a database that its engine has closed as cleanly shut down. Fsyncs each of its files first, because sled's
+    /// own flush does not reach the disk.
     ///
     /// # Errors
     /// `Io`.
-    pub fn mark_clean(&self, database: &Path) -> Result<(), Error> {
+    pub(crate) fn mark_clean(&self, database: &Path) -> Result<(), Error> {
         sync_all(database)?;
         self.reset_start_count()?;
         sync_dir(&self.dir)?;
@@ -194,7 +194,7 @@ impl DatabaseDir {
     ///
     /// # Errors
     /// `Io`.
-    pub fn remove(self) -> Result<(), Error> {
+    pub(crate) fn remove(self) -> Result<(), Error> {
         self.remove_data()?;
         remove_if_there(&sibling(&self.parent, &self.name, LOCK))?;
         sync_dir(&self.parent)
@@ -215,7 +215,7 @@ impl DatabaseDir {
     ///
     /// # Errors
     /// `Io`.
-    pub fn mark_corrupt(&self, reason: &str) -> Result<(), Error> {
+    pub(crate) fn mark_corrupt(&self, reason: &str) -> Result<(), Error> {
         self.write_file(CORRUPT, reason.as_bytes())
     }
 
@@ -223,7 +223,7 @@ impl DatabaseDir {
     ///
     /// # Errors
     /// `Io`.
-    pub fn unlock(&self) -> Result<(), Error> {
+    pub(crate) fn unlock(&self) -> Result<(), Error> {
         self.lock.unlock().map_err(io_error("unlock", &self.dir))
     }
 
@@ -258,7 +258,7 @@ impl DatabaseDir {
 }
 
 /// Whether the engine's directory exists, or anything that was quarantined from it.
-pub(super) fn exists(dir: &Path) -> Result<bool, Error> {
+pub(crate) fn exists(dir: &Path) -> Result<bool, Error> {
     let (Some(parent), Some(name)) = (dir.parent(), dir.file_name()) else { return Ok(false) };
     let prefix = format!("{}.{QUARANTINED}", name.to_string_lossy());
     Ok(file_names(parent)?
@@ -267,7 +267,7 @@ pub(super) fn exists(dir: &Path) -> Result<bool, Error> {
 }
 
 /// The length of a file, or of all files below a directory. What cannot be read counts as empty.
-pub(super) fn total_bytes(path: &Path) -> u64 {
+pub(crate) fn total_bytes(path: &Path) -> u64 {
     match fs::read_dir(path) {
         Ok(entries) => entries.flatten().map(|entry| total_bytes(&entry.path())).sum(),
         Err(_) => fs::metadata(path).map_or(0, |file| file.len()),

@@ -3,23 +3,23 @@
 use std::path::Path;
 use std::sync::OnceLock;
 
-use super::database_dir::DatabaseDir;
-use super::guard;
-use crate::Error;
+use granary_store::Error;
+
+use crate::database_dir::DatabaseDir;
+use crate::guard;
 
 /// The state shared by an engine and its trees: the directory, which stays locked until the engine is closed or all of
 /// them are dropped, and whether its data is corrupt.
 #[derive(Debug)]
-pub struct Health {
-    engine: &'static str,
+pub(crate) struct Health {
     dir: DatabaseDir,
     corruption: OnceLock<String>,
 }
 
 impl Health {
     /// The health of an engine that was opened successfully.
-    pub fn new(engine: &'static str, dir: DatabaseDir) -> Self {
-        Self { engine, dir, corruption: OnceLock::new() }
+    pub(crate) fn new(dir: DatabaseDir) -> Self {
+        Self { dir, corruption: OnceLock::new() }
     }
 
     /// Makes a call into the engine and catches its panic. The first sign of damage (a panic or `Corrupt`) marks the
@@ -27,16 +27,16 @@ impl Health {
     ///
     /// # Errors
     /// The error of the call; `Corrupt` after the first sign of damage.
-    pub fn guard<T>(&self, run: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+    pub(crate) fn guard<T>(&self, run: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
         self.check()?;
-        match guard::catch_panic(self.engine, run) {
+        match guard::catch_panic(run) {
             Ok(Err(Error::Corrupt(reason))) | Err(reason) => Err(self.mark_corrupt(reason)),
             Ok(result) => result,
         }
     }
 
     /// The directory of the database.
-    pub(super) fn dir(&self) -> &DatabaseDir {
+    pub(crate) fn dir(&self) -> &DatabaseDir {
         &self.dir
     }
 
@@ -44,20 +44,14 @@ impl Health {
     ///
     /// # Errors
     /// `Corrupt`.
-    pub fn check(&self) -> Result<(), Error> {
+    fn check(&self) -> Result<(), Error> {
         self.corruption.get().map_or(Ok(()), |reason| Err(Error::Corrupt(reason.clone())))
     }
 
     fn mark_corrupt(&self, reason: String) -> Error {
         if self.corruption.set(reason.clone()).is_ok() {
             let marked = self.dir.mark_corrupt(&reason);
-            let engine = self.engine;
-            tracing::error!(
-                engine,
-                reason,
-                ?marked,
-                "the engine's data is corrupt and will be rebuilt at the next start"
-            );
+            tracing::error!(reason, ?marked, "the engine's data is corrupt and will be rebuilt at the next start");
         }
         Error::Corrupt(reason)
     }
@@ -67,7 +61,7 @@ impl Health {
     ///
     /// # Errors
     /// `Corrupt`, `Io`: then the shutdown counts as unclean.
-    pub fn close(&self, database: &Path) -> Result<(), Error> {
+    pub(crate) fn close(&self, database: &Path) -> Result<(), Error> {
         self.check()?;
         let closed = self.dir.mark_clean(database).and_then(|()| self.dir.unlock());
         closed.map_err(|error| Error::Io(error.to_string()))
@@ -77,7 +71,7 @@ impl Health {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::disk::database_dir::PreviousRun;
+    use crate::database_dir::PreviousRun;
 
     #[test]
     fn a_panic_marks_the_directory_as_corrupt() {
@@ -85,7 +79,7 @@ mod tests {
         let dir = parent.path().join("engine");
         let database_dir = DatabaseDir::lock(&dir).expect("free");
         let database = database_dir.create_database().expect("new");
-        let health = Health::new("sled", database_dir);
+        let health = Health::new(database_dir);
         assert!(matches!(health.guard(|| Ok(1)), Ok(1)));
         assert!(matches!(health.guard(|| Err::<(), _>(Error::Io("x".into()))), Err(Error::Io(_))));
         assert!(matches!(health.guard(|| Ok(1)), Ok(1)));
@@ -108,7 +102,7 @@ mod tests {
             let database_dir = DatabaseDir::lock(&dir).expect("free");
             let previous = database_dir.inspect().expect("lists");
             database_dir.mark_in_use().expect("writes");
-            (Health::new("sled", database_dir), previous)
+            (Health::new(database_dir), previous)
         };
         for _ in 0..2 {
             // The first start counts the process that created the database, or the one that read all of it and ended.
