@@ -1,7 +1,4 @@
-//! Raft's messages between nodes: the client, the server, and the connections that all groups of a process share.
+//! Sends Raft's messages to other replicas. [`crate::service`] receives them.
 
 pub(crate) mod client;
 pub(crate) mod commit_updates;
-mod heartbeats;
-pub(crate) mod peers;
-pub(crate) mod server;

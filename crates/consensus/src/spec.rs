@@ -4,12 +4,6 @@ use std::path::PathBuf;
 
 use granary_types::{ClusterId, NodeId, ReplicaId, ShardId};
 
-use crate::state_machine::adapter::StateMachineAdapter;
-use crate::type_config::TypeConfig;
-
-/// openraft with the types of this crate.
-pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachineAdapter>;
-
 /// The identity of one replica of a Raft group, and the directory of its files.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct GroupSpec {

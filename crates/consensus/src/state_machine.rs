@@ -1,7 +1,5 @@
 //! The port that a replicated state machine implements, for example that of a shard or of the meta group.
 
-pub mod adapter;
-
 use std::fmt;
 use std::future::Future;
 use std::io::{Read, Write};

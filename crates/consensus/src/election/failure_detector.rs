@@ -25,7 +25,7 @@ use tonic::{Code, Status};
 use crate::Settings;
 use crate::election::leadership::Leadership;
 use crate::network::client::Network;
-use crate::spec::Raft;
+use crate::state_machine_adapter::Raft;
 use crate::type_config::Vote;
 
 /// A silent leader has this many ticks to respond, which together is longer than a connection may take to open. Each

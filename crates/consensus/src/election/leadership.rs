@@ -8,7 +8,7 @@ use openraft::metrics::{RaftDataMetrics, RaftServerMetrics};
 use openraft::type_config::alias::WatchReceiverOf;
 use tokio::sync::watch;
 
-use crate::spec::Raft;
+use crate::state_machine_adapter::Raft;
 use crate::type_config::TypeConfig;
 
 /// The leader as far as this replica knows. Only a ReadIndex round or a committed entry proves that it still leads.

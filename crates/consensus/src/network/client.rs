@@ -32,7 +32,7 @@ use crate::Settings;
 use crate::capacity::Capacities;
 use crate::codec::{Malformed, entry_to_wire, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire};
 use crate::network::commit_updates::{CommitDelay, coalesce_commit_updates};
-use crate::network::peers::{PeerPool, consensus_client};
+use crate::peers::{PeerPool, consensus_client};
 use crate::rollback_protection::log_progress::PeerProgress;
 use crate::snapshot::{SnapshotFile, SnapshotStore};
 use crate::spec::GroupSpec;

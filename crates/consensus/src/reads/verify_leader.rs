@@ -34,7 +34,7 @@ use crate::log::LogStore;
 use crate::network::client::Network;
 use crate::propose::{self, AcknowledgedIndex};
 use crate::reads::read_index::{ReadQueue, read_queue_with_stats};
-use crate::spec::Raft;
+use crate::state_machine_adapter::Raft;
 use crate::stats::Stats;
 use crate::type_config::{TypeConfig, Vote};
 use crate::{ReadError, Settings};

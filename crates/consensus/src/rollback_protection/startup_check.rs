@@ -14,10 +14,11 @@ use tonic::Status;
 
 use crate::Error;
 use crate::log::LogStore;
-use crate::network::peers::{PeerPool, consensus_client};
+use crate::peers::{PeerPool, consensus_client};
 use crate::rollback_protection::incarnation::{IncarnationHistory, log_owner};
 use crate::rollback_protection::log_progress::PeerProgress;
-use crate::spec::{GroupSpec, Raft};
+use crate::spec::GroupSpec;
+use crate::state_machine_adapter::Raft;
 use crate::type_config::Peer;
 
 /// How long one member may take to respond. One that hangs delays the check by no more than this if the others are a

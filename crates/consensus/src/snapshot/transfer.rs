@@ -18,7 +18,7 @@ use tokio::sync::mpsc;
 use tonic::{Status, Streaming};
 
 use crate::Error;
-use crate::network::peers::{PeerPool, consensus_client};
+use crate::peers::{PeerPool, consensus_client};
 use crate::snapshot::{FileId, SnapshotFile, SnapshotStore};
 use crate::spec::{GroupSpec, Member};
 use crate::stats::Stats;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use granary_consensus::Settings;
 use granary_consensus::log::LogStore;
 use granary_consensus::snapshot::SnapshotStore;
-use granary_consensus::state_machine::adapter::StateMachineAdapter;
+use granary_consensus::state_machine_adapter::StateMachineAdapter;
 use granary_consensus::type_config::TypeConfig;
 use granary_types::{ClusterId, ShardId};
 use openraft::StorageError;

@@ -14,7 +14,7 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::{PeerClient, RpcError};
 use crate::codec::vote_to_wire;
-use crate::network::peers::consensus_client;
+use crate::peers::consensus_client;
 use crate::snapshot::export::Export;
 use crate::snapshot::{FileId, SnapshotFile, transfer};
 use crate::type_config::Vote;

@@ -22,6 +22,9 @@ use crate::stats::Stats;
 use crate::type_config::{LogId, Reply, SnapshotMeta, StoredMembership, TypeConfig};
 use crate::{Settings, SnapshotSource, StateMachine};
 
+/// openraft with the types of this crate.
+pub(crate) type Raft = openraft::Raft<TypeConfig, StateMachineAdapter>;
+
 /// After this many bytes of commands the task yields its thread, which is after about 0.2 ms of work.
 const BYTES_PER_YIELD: usize = 16 << 10;
 

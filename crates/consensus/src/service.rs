@@ -1,6 +1,8 @@
 //! The server side of Raft's messages between replicas. It passes each request to the group that it is addressed to,
 //! and refuses requests for other clusters, groups and replicas.
 
+mod heartbeats;
+
 use std::collections::BTreeMap;
 use std::future::ready;
 use std::pin::Pin;
@@ -52,7 +54,7 @@ impl ConsensusService {
         }
     }
 
-    pub(super) fn groups(&self) -> RwLockReadGuard<'_, BTreeMap<ShardId, Group>> {
+    fn groups(&self) -> RwLockReadGuard<'_, BTreeMap<ShardId, Group>> {
         self.groups.read()
     }
 

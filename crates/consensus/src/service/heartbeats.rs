@@ -10,8 +10,8 @@ use granary_runtime::{Runtime, TaskKind};
 use granary_types::{ClusterId, ShardId};
 
 use crate::Settings;
-use crate::network::peers::{PeerPool, consensus_client};
-use crate::network::server::ConsensusService;
+use crate::peers::{PeerPool, consensus_client};
+use crate::service::ConsensusService;
 use crate::type_config::Peer;
 
 impl ConsensusService {
