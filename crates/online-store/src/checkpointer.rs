@@ -14,7 +14,6 @@
 
 mod flush;
 mod merging;
-pub(crate) mod state;
 pub(crate) mod thread;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -22,9 +21,9 @@ use std::time::{Duration, Instant};
 
 use parking_lot::MutexGuard;
 
-use self::state::{CheckpointerState, Driver, Worker};
 use crate::error::Error;
 use crate::inner::Inner;
+use crate::storage::checkpointer_state::{CheckpointerState, Driver, Worker};
 
 /// With this many SSTables, checkpoints wait for a running merge, and so writes slow down.
 const SSTABLES_MAX: usize = 96;

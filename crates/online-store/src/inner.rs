@@ -13,7 +13,7 @@ use crate::state_machine::control::Control;
 use crate::state_machine::dedup::DedupWindow;
 use crate::state_machine::slots::Slots;
 use crate::state_machine::views::OpenViews;
-use crate::storage::checkpointer::state::{CheckpointerState, Driver, Worker};
+use crate::storage::checkpointer_state::{CheckpointerState, Driver, Worker};
 use crate::storage::rows::Rows;
 use crate::storage::sstable::set::SstableSet;
 use crate::{Error, Settings};

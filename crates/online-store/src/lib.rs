@@ -18,19 +18,22 @@
 //! RG-2, ST-1.
 
 mod change_log;
+mod checkpointer;
 mod error;
 mod inner;
 mod reads;
 mod settings;
 mod snapshot;
 mod state_digest;
-mod state_hash;
 mod state_machine;
 mod storage;
 mod store;
 mod ttl;
+mod update;
 
 pub use change_log::{ChangeLogStatus, OpenSegment, Pressure, decode_segment};
+pub use checkpointer::Progress;
+pub use checkpointer::thread::CheckpointerThread;
 pub use error::Error;
 pub use reads::expiry::{ExpiredRecord, ScanPage, SweepPlan, SweepSettings, SweptGroup};
 pub use reads::get::RequestedKey;
@@ -45,8 +48,6 @@ pub use state_machine::load::check_piece;
 pub use state_machine::outbox::outbox_bytes_max;
 pub use state_machine::restore::check_restore_piece;
 pub use state_machine::sources::merge_partition_states;
-pub use state_machine::update::MergeResult;
 pub use state_machine::views::OpenView;
-pub use storage::checkpointer::Progress;
-pub use storage::checkpointer::thread::CheckpointerThread;
 pub use store::{EngineState, ShardStore, Status};
+pub use update::MergeResult;

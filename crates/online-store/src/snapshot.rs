@@ -16,14 +16,14 @@ use granary_types::{EventTime, FeatureGroupId, Slot, WriteStamp};
 
 use crate::error::Error;
 use crate::inner::Inner;
-use crate::state_hash::StateHash;
 use crate::state_machine::control::{Control, ControlSnapshot};
 use crate::storage::cell;
-use crate::storage::checkpointer::state::Worker;
+use crate::storage::checkpointer_state::Worker;
 use crate::storage::memtable::Checkpoint;
 use crate::storage::sstable::reader::{Reference, Sstable};
 use crate::storage::sstable::set::SstableSet;
 use crate::storage::sstable::writer::SstableWriter;
+use crate::storage::state_hash::StateHash;
 use crate::storage::yielding::yielding;
 use crate::store::ShardStore;
 

@@ -12,5 +12,4 @@ mod replay_watches;
 pub(crate) mod restore;
 pub(crate) mod slots;
 pub(crate) mod sources;
-pub(crate) mod update;
 pub(crate) mod views;

@@ -1,13 +1,14 @@
-//! Storage of the rows: memtable, row cache, the engine's tree and SSTables, with the checkpointer that writes them.
+//! Storage of the rows: memtable, row cache, the engine's tree and SSTables. [`crate::checkpointer`] writes them.
 
 mod bloom_filter;
 pub(crate) mod cell;
-pub(crate) mod checkpointer;
+pub(crate) mod checkpointer_state;
 mod engine_cipher;
 pub(crate) mod engine_rows;
 pub(crate) mod memtable;
-mod merge;
+pub(crate) mod merge;
 pub(crate) mod row_cache;
 pub(crate) mod rows;
 pub(crate) mod sstable;
+pub(crate) mod state_hash;
 pub(crate) mod yielding;

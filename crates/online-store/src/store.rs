@@ -16,14 +16,14 @@ use prost::Message;
 use tokio::sync::Semaphore;
 
 use crate::change_log::{ChangeLogStatus, OpenSegment, Pressure, without_held};
+use crate::checkpointer::Progress;
+use crate::checkpointer::thread::CheckpointerThread;
 use crate::inner::Inner;
 use crate::state_digest::StateDigest;
 use crate::state_machine::apply::Apply;
 use crate::state_machine::dedup::DedupWindow;
 use crate::state_machine::deleted_groups::DeletedGroupsStatus;
-use crate::storage::checkpointer::Progress;
-use crate::storage::checkpointer::state::{CheckpointerState, Driver};
-use crate::storage::checkpointer::thread::CheckpointerThread;
+use crate::storage::checkpointer_state::{CheckpointerState, Driver};
 use crate::storage::engine_rows::EngineRows;
 use crate::{Error, Settings};
 

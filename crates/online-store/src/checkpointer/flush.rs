@@ -5,9 +5,9 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::state::Worker;
 use crate::error::Error;
 use crate::inner::Inner;
+use crate::storage::checkpointer_state::Worker;
 use crate::storage::sstable::reader::Sstable;
 use crate::storage::sstable::writer::SstableWriter;
 use crate::storage::yielding::yielding;

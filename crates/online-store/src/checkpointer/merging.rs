@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
-use super::state::Worker;
 use crate::error::Error;
 use crate::inner::Inner;
+use crate::storage::checkpointer_state::Worker;
 use crate::storage::merge::{self, Merge};
 use crate::storage::sstable::reader::Sstable;
 

@@ -8,8 +8,8 @@ use std::time::{Duration, Instant};
 use tokio::sync::Semaphore;
 
 use super::Progress;
-use super::state::Driver;
 use crate::inner::Inner;
+use crate::storage::checkpointer_state::Driver;
 
 /// How often the thread looks at a store whose worker another thread has locked.
 const BUSY_INTERVAL: Duration = Duration::from_millis(20);

@@ -16,9 +16,9 @@ use granary_row::RowView;
 use granary_types::{Epoch, FeatureGroupId, FeatureOrdinal, Slot};
 
 use crate::inner::Inner;
-use crate::state_machine::update::has_expired;
 use crate::storage::cell::{self, PREFIX_LEN, StoredCell};
 use crate::storage::rows::ScanCursors;
+use crate::update::has_expired;
 use crate::{Error, ShardStore};
 
 /// The most work of one call, in cells read. Seeking the first key of a slot counts as several.

@@ -16,9 +16,9 @@ use granary_proto::internal::ShardControlState;
 use prost::Message;
 
 use crate::error::Error;
-use crate::state_hash::StateHash;
 use crate::state_machine::control::ControlSnapshot;
 use crate::storage::sstable::reader::Reference;
+use crate::storage::state_hash::StateHash;
 
 const MAGIC: [u8; 8] = *b"GRSHARD\x02";
 const EXPORTED: u32 = u32::MAX;

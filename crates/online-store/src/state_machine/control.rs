@@ -9,7 +9,6 @@ use granary_types::mutants::{Mutant, is_planted};
 
 use crate::Error;
 use crate::change_log::ChangeLog;
-use crate::state_hash::StateHash;
 use crate::state_machine::dedup::{DedupSnapshot, RecentWrites};
 use crate::state_machine::deleted_groups::DeletedGroups;
 use crate::state_machine::group_cells::CellsByGroup;
@@ -18,6 +17,7 @@ use crate::state_machine::sources::Sources;
 use crate::state_machine::views::Views;
 use crate::storage::cell::{self, StoredCell};
 use crate::storage::rows::Rows;
+use crate::storage::state_hash::StateHash;
 
 /// The control state of a replica.
 #[derive(Debug, Default)]

@@ -38,17 +38,17 @@ pub(crate) struct CheckpointerState {
 #[derive(Debug, Default)]
 pub(crate) struct Worker {
     /// When the current interval ends, and the rows in the memtable are old enough to be written.
-    pub(super) flush_at: Option<Instant>,
+    pub(crate) flush_at: Option<Instant>,
     /// The bytes that checkpoints have written in the current interval.
-    pub(super) interval_bytes: usize,
+    pub(crate) interval_bytes: usize,
     /// Whether little was written in the last interval, and since.
-    pub(super) is_at_rest: bool,
+    pub(crate) is_at_rest: bool,
     /// Whether the disk had no room for a merge in the current interval.
-    pub(super) lacks_space: bool,
+    pub(crate) lacks_space: bool,
     /// The cells of the current checkpoint that the engine and the row cache have yet to get, in key order.
-    pub(super) flush: Option<std::vec::IntoIter<(Bytes, Bytes)>>,
+    pub(crate) flush: Option<std::vec::IntoIter<(Bytes, Bytes)>>,
     /// The SSTables that loads append to, each for one feature group. The most recently used is last.
-    pub(super) loads: VecDeque<SstableWriter>,
+    pub(crate) loads: VecDeque<SstableWriter>,
     /// Only the last merge runs. A merge of new, small SSTables thus interrupts a long merge.
-    pub(super) merges: Vec<Merge>,
+    pub(crate) merges: Vec<Merge>,
 }

@@ -12,8 +12,8 @@ use std::sync::{Arc, OnceLock};
 use ahash::RandomState;
 use bytes::Bytes;
 
-use crate::state_hash::StateHash;
 use crate::storage::sstable::set::SstableSet;
+use crate::storage::state_hash::StateHash;
 
 /// The memory of an entry in addition to key and cell: two handles, two allocations, unused space of the map.
 const ENTRY_OVERHEAD: usize = 160;

@@ -9,12 +9,12 @@ use std::sync::Arc;
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::error::Error;
-use crate::state_hash::StateHash;
 use crate::storage::cell;
 use crate::storage::rows::Rows;
 use crate::storage::sstable::reader::Sstable;
 use crate::storage::sstable::set::{MergedScan, SstableSet};
 use crate::storage::sstable::writer::SstableWriter;
+use crate::storage::state_hash::StateHash;
 use crate::storage::yielding::yielding;
 
 /// How many SSTables fill a tier, and how many times larger the SSTables of the next tier are. Only the tiers of large
@@ -33,13 +33,13 @@ const GARBAGE_DIVISOR_AT_REST: u64 = 4;
 const SPARE_BYTES_MAX: u64 = 256 << 20;
 
 /// Whether all SSTables should be merged.
-pub(super) fn has_much_garbage(set: &SstableSet, is_at_rest: bool) -> bool {
+pub(crate) fn has_much_garbage(set: &SstableSet, is_at_rest: bool) -> bool {
     let allowed = if is_at_rest { set.hash.bytes / GARBAGE_DIVISOR_AT_REST } else { set.hash.bytes };
     set.garbage_bytes() > allowed.max(GARBAGE_BYTES_MIN)
 }
 
 /// The SSTables of the lowest tier that is full. Each SSTable comes with its length in bytes.
-pub(super) fn full_tier<T>(tables: impl Iterator<Item = (T, u64)>) -> Option<Vec<T>> {
+pub(crate) fn full_tier<T>(tables: impl Iterator<Item = (T, u64)>) -> Option<Vec<T>> {
     let mut tiers = BTreeMap::<_, Vec<_>>::new();
     for (table, bytes) in tables {
         let (unit, fan_out) =
@@ -51,14 +51,14 @@ pub(super) fn full_tier<T>(tables: impl Iterator<Item = (T, u64)>) -> Option<Vec
 
 /// A merge in progress.
 #[derive(Debug)]
-pub(super) struct Merge {
+pub(crate) struct Merge {
     inputs: Vec<Arc<Sstable>>,
     scan: MergedScan,
     output: SstableWriter,
     /// For a full merge: the hash that the output must have, and its hash so far.
     hashes: Option<(StateHash, StateHash)>,
     /// The merge is abandoned when the disk has less free space, because the merges of other replicas take some too.
-    pub(super) free_bytes_min: u64,
+    pub(crate) free_bytes_min: u64,
     /// Held by a merge that copies most of its replica.
     _permit: Option<OwnedSemaphorePermit>,
 }
@@ -68,7 +68,7 @@ impl Merge {
     ///
     /// # Errors
     /// `NoSpace`, which changes nothing; those of files.
-    pub(super) fn begin(
+    pub(crate) fn begin(
         rows: &Rows,
         inputs: Vec<Arc<Sstable>>,
         _permit: Option<OwnedSemaphorePermit>,
@@ -92,16 +92,16 @@ impl Merge {
         })
     }
 
-    pub(super) fn reads(&self, number: u64) -> bool {
+    pub(crate) fn reads(&self, number: u64) -> bool {
         self.inputs.iter().any(|table| table.number() == number)
     }
 
-    pub(super) fn output_number(&self) -> u64 {
+    pub(crate) fn output_number(&self) -> u64 {
         self.output.number()
     }
 
     /// Merges up to `cells_max` keys or about `bytes_max`. Returns whether the output has replaced the inputs.
-    pub(super) fn step(&mut self, rows: &Rows, cells_max: usize, bytes_max: usize) -> Result<bool, Error> {
+    pub(crate) fn step(&mut self, rows: &Rows, cells_max: usize, bytes_max: usize) -> Result<bool, Error> {
         let mut bytes = 0;
         for (cells, pair) in (1..).zip(yielding(&mut self.scan)) {
             let (key, value) = pair?;

@@ -15,8 +15,8 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::directory::Directory;
 use super::reader::{Cursor, LastBlock, Sstable};
 use crate::error::Error;
-use crate::state_hash::StateHash;
 use crate::storage::cell;
+use crate::storage::state_hash::StateHash;
 
 /// An immutable set.
 #[derive(Debug, Default)]

@@ -14,8 +14,8 @@ use super::directory::Directory;
 use super::reader::{Reference, Sstable};
 use super::set::SstableSet;
 use super::writer::SstableWriter;
-use crate::state_hash::StateHash;
 use crate::storage::cell::{self, StoredCell};
+use crate::storage::state_hash::StateHash;
 
 const KEYS: u16 = 300;
 
