@@ -2,7 +2,6 @@
 
 mod cluster;
 mod memory;
-mod replicas;
 pub(crate) mod views;
 
 use std::sync::Arc;
@@ -32,7 +31,7 @@ pub struct Metrics {
     pub(crate) reads: IntCounterVec,
     pub(crate) applied_index: IntGaugeVec,
     pub(crate) cells: IntGaugeVec,
-    dead_cells: IntGaugeVec,
+    pub(crate) dead_cells: IntGaugeVec,
     pub(crate) memtable_bytes: IntGaugeVec,
     pub(crate) change_log_bytes: IntGaugeVec,
     pub(crate) change_log_events: IntGaugeVec,
@@ -53,14 +52,14 @@ pub struct Metrics {
     pub(crate) views: ViewMetrics,
     pub(crate) memory: MemoryParts,
     pub(crate) engine_bytes: IntGauge,
-    engine_verified: IntGaugeVec,
-    repaired_cells: IntCounterVec,
-    row_bytes: IntGaugeVec,
-    sstables: IntGaugeVec,
-    sstable_bytes: IntGaugeVec,
-    sstable_written_bytes: IntCounterVec,
+    pub(crate) engine_verified: IntGaugeVec,
+    pub(crate) repaired_cells: IntCounterVec,
+    pub(crate) row_bytes: IntGaugeVec,
+    pub(crate) sstables: IntGaugeVec,
+    pub(crate) sstable_bytes: IntGaugeVec,
+    pub(crate) sstable_written_bytes: IntCounterVec,
     missing_replicas: IntGaugeVec,
-    catching_up: IntGaugeVec,
+    pub(crate) catching_up: IntGaugeVec,
     has_leader: IntGaugeVec,
     raft_log_bytes: IntGaugeVec,
     compared_index: IntGaugeVec,
@@ -254,6 +253,11 @@ impl Metrics {
     pub(crate) fn set_missing_replicas(&self, shard: ShardId, count: usize) {
         let count = i64::try_from(count).unwrap_or(i64::MAX);
         self.missing_replicas.with_label_values(&[&shard.to_string()]).set(count);
+    }
+
+    /// Replaces the newest digests of all replicas.
+    pub(crate) fn set_state_hashes(&self, newest: Vec<LabelledDigest>) {
+        *self.state_hashes.newest.lock() = newest;
     }
 
     /// Updates what is read from a running Raft group, of a shard or the meta group.

@@ -5,7 +5,9 @@
 //! of the disk or of the engine as a whole ends the process. A replica with a damaged SSTable is started again, from an
 //! older snapshot or from the snapshot of a peer.
 
+mod memory_metrics;
 mod meta_replica;
+mod replica_metrics;
 
 use std::collections::{BTreeMap, HashMap};
 use std::io;
@@ -203,8 +205,8 @@ impl Supervisor {
         let (metrics, queued) = (Arc::clone(&self.metrics), Arc::clone(&self.queued_bytes));
         let (settings, logs) = (self.settings.clone(), self.logs.clone());
         let export = move || {
-            metrics.export(&replicas);
-            metrics.memory.export(&settings, &replicas, &queued, &logs);
+            replica_metrics::export(&metrics, &replicas);
+            memory_metrics::export(&metrics, &settings, &replicas, &queued, &logs);
         };
         if let Err(error) = self.runtime.blocking(export).await {
             tracing::warn!(%error, "update the metrics of the replicas");
