@@ -5,7 +5,7 @@
 //! here follows it.
 
 mod directory;
-mod high_water_mark;
+mod peak_size;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -18,7 +18,7 @@ use granary_store::Engine;
 use granary_types::{ReplicaId, ShardId, with_causes};
 use tokio::sync::{Mutex, OwnedMutexGuard, oneshot};
 
-use crate::engine::high_water_mark::HighWaterMark;
+use crate::engine::peak_size::PeakSize;
 use crate::membership::identity::Identity;
 use crate::replica::Replica;
 use crate::replica::registry::Replicas;
@@ -65,7 +65,7 @@ pub(crate) struct OpenEngine {
     /// By the names of their trees.
     attached: BTreeMap<String, Arc<ShardStore>>,
     is_marked_readable: bool,
-    high_water_mark: HighWaterMark,
+    peak_size: PeakSize,
 }
 
 impl NodeEngine {
@@ -122,8 +122,8 @@ impl NodeEngine {
         }
         let mut work = move || {
             let directory::Opened { engine, empty_because } = directory::open(&settings)?;
-            let high_water_mark = HighWaterMark::of_files(engine.size_on_disk());
-            *open = Some(OpenEngine { engine, attached: BTreeMap::new(), is_marked_readable: false, high_water_mark });
+            let peak_size = PeakSize::of_files(engine.size_on_disk());
+            *open = Some(OpenEngine { engine, attached: BTreeMap::new(), is_marked_readable: false, peak_size });
             Ok::<_, Error>(empty_because)
         };
         if !directory::is_on_disk(&self.settings) {
@@ -153,7 +153,7 @@ impl NodeEngine {
         let row_bytes =
             open.attached.values().map(|store| store.status()).map(|it| it.row_bytes - it.loaded_bytes).sum();
         // The rows of a replica that does not run would count as freed.
-        if open.attached.len() == recorded.len() && open.high_water_mark.is_reset_due(row_bytes) {
+        if open.attached.len() == recorded.len() && open.peak_size.is_reset_due(row_bytes) {
             tracing::info!(file_bytes, row_bytes, "resetting the engine to free its space");
             self.reset_locked(state)?;
         }

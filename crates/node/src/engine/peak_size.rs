@@ -1,6 +1,6 @@
 //! Decides when the engine is reset to give space back. sled's file stays as large as its rows once were.
 //!
-//! The rule compares the rows with their own peak, and not with the size of the files. So it cannot loop, whatever an
+//! The rule compares the rows with their own peak, and not with the size of the files. So it cannot loop, whatever the
 //! engine's overhead is, and a reset never writes more than was freed before it.
 
 /// Fewer freed bytes of rows are not worth a reset.
@@ -11,12 +11,12 @@ const FIXED_FILE_BYTES: u64 = 128 << 20;
 
 /// The most bytes of rows that an engine has held.
 #[derive(Debug)]
-pub(super) struct HighWaterMark {
+pub(super) struct PeakSize {
     peak_bytes: u64,
     last_bytes: u64,
 }
 
-impl HighWaterMark {
+impl PeakSize {
     /// Estimates the peak under earlier processes from the size of the files.
     pub(super) fn of_files(file_bytes: u64) -> Self {
         Self { peak_bytes: file_bytes.saturating_sub(FIXED_FILE_BYTES) / FILE_BYTES_PER_ROW_BYTE, last_bytes: 0 }
@@ -35,8 +35,8 @@ mod tests {
     use super::*;
 
     fn first_reset(file_mib: u64, row_mib: &[u64]) -> Option<usize> {
-        let mut mark = HighWaterMark::of_files(file_mib << 20);
-        row_mib.iter().position(|mib| mark.is_reset_due(mib << 20))
+        let mut peak = PeakSize::of_files(file_mib << 20);
+        row_mib.iter().position(|mib| peak.is_reset_due(mib << 20))
     }
 
     #[test]
