@@ -31,7 +31,7 @@ pub(super) fn start(
         while replica.next_turn_as_leader(kept / CHECKS_PER_KEPT).await {
             let (view, count) = (catalog.view(), replica.store().status().recent_writes);
             let share = |replicas: usize| node_bytes / WRITE_ID_BYTES / replicas.max(1);
-            if view.membership().cluster_version == 0 || count <= share(view.shards().len()) {
+            if count <= share(view.shards().len()) {
                 replica.queue().bulk.set_too_many_write_ids(false);
                 continue;
             }

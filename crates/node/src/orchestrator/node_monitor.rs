@@ -83,8 +83,7 @@ impl NodeMonitor {
                 return node;
             }
             let response = self.heartbeat(node, false).await;
-            let is_behind =
-                response.as_ref().is_some_and(|it| it.supported_version > 0 && it.catalog_version < view.version);
+            let is_behind = response.as_ref().is_some_and(|it| it.catalog_version < view.version);
             let (has_replicas, now) = (view.replicas_on(node).next().is_some(), self.runtime.instant());
             self.reports.send_modify(|reports| reports.entry(node).or_default().record(response, has_replicas, now));
             if is_behind {

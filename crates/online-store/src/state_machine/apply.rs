@@ -128,7 +128,7 @@ impl Apply<'_> {
         if self.control.is_read_only {
             return Ok(outcome(Status::ReadOnly, 0, 0));
         }
-        // A router from before views takes a view for a stored group.
+        // A row in the place of a view's cell would stop every replica at the entity's next event.
         if self.control.deleted_groups.contains(write.group.0) || self.control.views.open.contains_key(&write.group.0) {
             return Ok(outcome(Status::GroupDeleted, 0, 0));
         }

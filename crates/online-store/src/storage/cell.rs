@@ -190,7 +190,7 @@ impl StoredCell {
         Self::default().write(Version { event_time: EventTime::MIN, stamp }, Some(bytes))
     }
 
-    /// The inverse of [`Self::of_windows`]. Empty for a row that an older router has put before the view was opened.
+    /// The inverse of [`Self::of_windows`]. Empty for a row that was put before the view was opened.
     pub(crate) fn windows(&self) -> &[u8] {
         let latest = self.cell.latest.as_ref().filter(|latest| latest.version.event_time == EventTime::MIN);
         latest.and_then(|latest| latest.value.as_deref()).unwrap_or_default()

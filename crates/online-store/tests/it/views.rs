@@ -65,7 +65,7 @@ fn a_full_outbox_gives_gaps_only_to_the_views_of_the_source_whose_events_it_drop
 }
 
 #[test]
-fn a_put_of_an_older_router_to_a_view_is_refused_or_swept() {
+fn a_put_to_a_view_is_refused_or_swept() {
     let (view, (_, store)) = (key("early").feature_group, fresh());
     let put_of = |id, record| batch_within(0, 1, vec![put(id, record, 1)]);
     for (entry, index) in [open_slots(), put_of(1, "early"), open_view(view, 99), put_of(2, "late")].iter().zip(1..) {
