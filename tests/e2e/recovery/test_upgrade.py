@@ -196,7 +196,8 @@ def test_nodes_that_used_fjall_open_with_sled_and_lose_nothing(tmp_path):
     archive = ARCHIVES / "0.1.0-encrypted.tar.xz"
     with site_for(archive, tmp_path) as site:
         site.unpack(archive)
-        engines = lambda: [{it.name.split(".")[0] for it in node.data_dir.iterdir()} & {"fjall", "sled"} for node in site.nodes]
+        stems = lambda node: {it.name.split(".")[0] for it in node.data_dir.iterdir()}
+        engines = lambda: [stems(node) & {"fjall", "sled"} for node in site.nodes]
         assert engines() == [{"fjall"}] * 3
         site.start().connect()
         replicas = lambda: [it for node in site.status()["nodes"] for it in node.get("replicas", []) if it["shard"]]
