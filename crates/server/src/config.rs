@@ -19,7 +19,7 @@ pub use keys::Config;
 use keys::Tls;
 pub use layers::{Mistakes, Sources};
 pub use reference::{print, reference};
-pub(crate) use setting::{Engine, LogFormat, SecretRef};
+pub(crate) use setting::{LogFormat, SecretRef};
 pub(crate) use units::ByteCount;
 
 impl Tls {
