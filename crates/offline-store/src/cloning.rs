@@ -15,7 +15,7 @@ use granary_types::{FeatureGroup, FeatureGroupStatus};
 use object_store::path::Path;
 
 use self::objects::{Copier, clear};
-use crate::table::file_tags::import_stamp;
+use crate::file_tags::import_stamp;
 use crate::table::log::{LogFileKind, last_checkpoint, list_log};
 use crate::warehouse::PURGED_RECORDS;
 use crate::{Error, OfflineTable, Warehouse};

@@ -9,8 +9,6 @@
 //! Readers do not verify statistics, and a wrong range loses rows. So a range is widened if a value cannot be expressed
 //! exactly, and a column without a certain range in some file is not listed.
 
-mod backfill;
-
 use std::fmt::Write;
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch};
@@ -24,7 +22,7 @@ use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
 use serde_json::{Map, Value, json};
 
 use crate::Error;
-use crate::table::schema::{EVENT_TIME, feature_type, timestamp};
+use crate::schema::{EVENT_TIME, feature_type, timestamp};
 
 /// The table property that lists the columns with statistics.
 pub(crate) const PROPERTY: &str = "delta.dataSkippingStatsColumns";

@@ -27,19 +27,18 @@ use object_store::{ObjectMeta, ObjectStoreExt};
 use parquet::errors::ParquetError;
 
 use crate::blocking::run_blocking;
+use crate::layout::is_granary_file_path;
 use crate::parquet_file::is_written_for;
 use crate::parquet_reader::{open_committed, read_columns};
 use crate::replaced_files::ReplacedImports;
-use crate::table::layout::is_granary_file_path;
+use crate::schema::{SEQUENCE, WRITE_STAMP, feature_type};
 use crate::table::log::list_log;
-use crate::table::schema::{SEQUENCE, WRITE_STAMP, feature_type};
+use crate::table::transactions::ERASURE_TRANSACTION;
 use crate::table_file::TableFile;
 use crate::warehouse::durable_local::{remove_empty_directories, remove_staged_files};
 use crate::{AsOf, Error, Mentions, OfflineTable};
 pub use file_names::RemainingFile;
 
-/// The application transaction whose version is the table version of the last erasure.
-pub(crate) const TRANSACTION: &str = "granary.erasure";
 /// The application transaction whose version is the time of the last erasure, in microseconds.
 const TIME_TRANSACTION: &str = "granary.erasedAt";
 /// The number of files that are searched at the same time.
@@ -131,7 +130,7 @@ impl OfflineTable {
     /// # Errors
     /// [`Error::Table`].
     pub fn last_erasure(&self) -> BoxFuture<'_, Result<Option<u64>, Error>> {
-        Box::pin(async move { Ok(self.transaction_version(TRANSACTION).await?.map(i64::cast_unsigned)) })
+        Box::pin(async move { Ok(self.transaction_version(ERASURE_TRANSACTION).await?.map(i64::cast_unsigned)) })
     }
 
     /// When the [last erasure](Self::last_erasure) was committed, in microseconds since the Unix epoch.
@@ -275,7 +274,7 @@ impl OfflineTable {
         self.refresh().await?;
         let (attempts, before) = (self.warehouse.settings().commit_attempts_max, self.version());
         for _ in 0..attempts {
-            let fence = Action::Txn(Transaction::new(TRANSACTION, (self.version() + 1).cast_signed()));
+            let fence = Action::Txn(Transaction::new(ERASURE_TRANSACTION, (self.version() + 1).cast_signed()));
             let time = Action::Txn(Transaction::new(TIME_TRANSACTION, self.warehouse.runtime().now_micros()));
             self.try_commit_witnessed(vec![fence, time], DeltaOperation::Delete { predicate: None }).await?;
             if let Some(version) = self.last_erasure().await?.filter(|version| *version > before) {

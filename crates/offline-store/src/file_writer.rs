@@ -13,9 +13,9 @@ use object_store::ObjectStoreExt;
 use object_store::path::Path;
 
 use crate::blocking::{run_blocking, spawn};
+use crate::layout::{file_name, file_path};
 use crate::parquet_file::{HOUR_MICROS, directory};
 use crate::sorted_file::{Constants, RowKey, Rows, encode_sorted, presort, row_keys};
-use crate::table::layout::{file_name, file_path};
 use crate::{Error, OfflineTable, WrittenFile};
 
 /// The most bytes of columns in one file, which compression makes about 128 MiB or less.

@@ -10,7 +10,6 @@
 //! again. All manifests are written again only if the log removed files or named some a second time, if it is not the
 //! log that was shown, or if manifests are missing.
 
-mod columns;
 mod erasure;
 mod log_changes;
 mod manifest;
@@ -27,7 +26,6 @@ use deltalake_core::logstore::get_actions;
 use futures::future::BoxFuture;
 use granary_types::FeatureGroup;
 
-pub(crate) use self::columns::{day_directory, schema_with_field_ids};
 use self::log_changes::{LogChange, read_changes};
 use self::manifest::{DataFile, decode_list, encode_list};
 use self::manifest_writer::ManifestWriter;

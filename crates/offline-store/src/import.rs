@@ -14,7 +14,7 @@
 
 mod changed_events;
 mod check_file;
-pub(crate) mod check_pages;
+mod check_pages;
 mod check_rows;
 mod fingerprint;
 mod past_imports;
@@ -46,10 +46,10 @@ use self::rejection::Rejection;
 pub use self::report::{ImportReport, ImportedFile, OutsideFile};
 pub use self::scan::is_data_file;
 use self::scan::{FileVersion, ScanResult, TOO_OLD, file_version};
+use crate::file_tags::FileTags;
+use crate::layout::{is_granary_file_name, name_of};
 use crate::parquet_reader::ReadError;
 use crate::table::append_operation;
-use crate::table::file_tags::FileTags;
-use crate::table::layout::{is_granary_file_name, name_of};
 use crate::{Error, OfflineTable, Warehouse};
 
 /// The most files that are read at the same time: a row group of each.
@@ -156,8 +156,8 @@ impl OfflineTable {
             if let Err(error) = self.witness_other_writers().await {
                 tracing::warn!(%error, table = %self.url(), "note the commits of other programs");
             }
-            if let Err(error) = self.backfill_statistics().await {
-                tracing::warn!(%error, table = %self.url(), "backfill statistics of the table's files");
+            if let Err(error) = self.add_missing_statistics().await {
+                tracing::warn!(%error, table = %self.url(), "add missing statistics of the table's files");
             }
             if let Err(error) = self.update_import_report(&scan, rejected).await {
                 tracing::warn!(%error, table = %self.url(), "write the report on external files");

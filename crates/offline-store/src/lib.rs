@@ -35,12 +35,16 @@ mod erasure;
 mod error;
 mod event_time_bounds;
 mod file_check;
+mod file_tags;
 mod file_writer;
 mod iceberg;
+mod iceberg_columns;
 mod import;
+mod layout;
 mod load;
 mod markers;
 mod mentions;
+mod missing_statistics;
 mod optimize;
 mod parquet_file;
 mod parquet_reader;
@@ -50,6 +54,7 @@ mod record_batch;
 mod replaced_files;
 mod retention;
 mod rewind;
+mod schema;
 mod settings;
 mod sorted_file;
 mod table;
@@ -66,6 +71,7 @@ pub use iceberg::is_proposed_metadata;
 pub use import::{
     ImportReport, ImportSummary, ImportedContent, ImportedFile, OutsideFile, RejectedFiles, is_data_file,
 };
+pub use layout::is_granary_file_name;
 pub use load::history::{LoadHistory, LoadStage, LoadState, LoadedFile, PastLoad, merge_stamp};
 pub use load::runs::{PastRun, RunLog, Unpublished};
 pub use load::{Load, LoadOutcome, LoadRecord, LoadRows, MergedFrom};
@@ -76,16 +82,15 @@ pub use parquet_file::{WrittenFile, is_written_by_granary};
 pub use profiling::{DataFile, TableState};
 pub use record_batch::{OfflineRow, Operation, UNORDERED, record_batch};
 pub use retention::RemovedHistory;
-pub use settings::{Options, Settings};
-pub use table::OfflineTable;
-pub use table::commit::{CommitOutcome, OffsetMove, lost_events};
-pub use table::layout::is_granary_file_name;
-pub use table::log::LogSegment;
-pub use table::schema::{
+pub use schema::{
     API_INVOCATION_TIME, EFFECTIVE_STAMP, EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, IS_ONLINE, MERGED_STAMP,
     NO_ROW_STOOD, NOT_SERVED, OPERATION, PRINCIPAL, REVERTED_STAMP, SEQUENCE, STREAM, WRITE_ID, WRITE_STAMP,
     WRITE_TIME, arrow_schema, feature_type,
 };
+pub use settings::{Options, Settings};
+pub use table::OfflineTable;
+pub use table::commit::{CommitOutcome, OffsetMove, lost_events};
+pub use table::log::LogSegment;
 pub use table_file::{expiry_micros, ttl_of};
 pub use time_travel::{AsOf, TableVersion};
 pub use updates::Updates;

@@ -23,10 +23,10 @@ use self::history::{LoadHistory, LoadStage, LoadState, LoadedFile, PastLoad, has
 use self::runs::{RunLog, Unpublished};
 use crate::file_writer::FileWriter;
 use crate::parquet_file::BATCH_ROWS;
-use crate::sorted_file::Constants;
-use crate::table::schema::{
+use crate::schema::{
     EFFECTIVE_STAMP, IS_DELETED, IS_ONLINE, OPERATION, PRINCIPAL, REVERTED_STAMP, SEQUENCE, STREAM, WRITE_ID,
 };
+use crate::sorted_file::Constants;
 use crate::table_file::{event_time_columns, expiry_column, expiry_micros};
 use crate::vacuum::ORPHAN_AGE_MIN;
 use crate::{Error, OfflineTable};

@@ -14,7 +14,7 @@ use parquet::errors::ParquetError;
 
 use crate::parquet_reader::read_columns;
 use crate::record_batch::{Operation, UNORDERED};
-use crate::table::schema::{OPERATION, REVERTED_STAMP};
+use crate::schema::{OPERATION, REVERTED_STAMP};
 
 /// A summary of the markers among some rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]

@@ -22,12 +22,12 @@ use parquet::schema::types::ColumnPath;
 
 use crate::blocking::run_blocking;
 use crate::data_skipping::Statistics;
-use crate::iceberg::{day_directory, schema_with_field_ids};
+use crate::file_tags::FileTags;
+use crate::iceberg_columns::{day_directory, schema_with_field_ids};
+use crate::layout::{file_name, file_path, time_directory};
 use crate::markers::Markers;
 use crate::record_batch::{record_batch, sort_rows};
-use crate::table::file_tags::FileTags;
-use crate::table::layout::{file_name, file_path, time_directory};
-use crate::table::schema::{EVENT_NANOS, EVENT_TIME, WRITE_STAMP, arrow_schema};
+use crate::schema::{EVENT_NANOS, EVENT_TIME, WRITE_STAMP, arrow_schema};
 use crate::{Error, OfflineRow, Settings};
 
 /// The number of rows that are converted to columns at a time. Limits the Arrow memory, which comes on top of the rows

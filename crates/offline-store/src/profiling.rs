@@ -15,8 +15,8 @@ use parquet::arrow::arrow_reader::{RowSelection, RowSelectionPolicy, RowSelector
 use serde_json::Value;
 
 use crate::blocking::run_blocking;
+use crate::file_tags::{FileTags, import_stamp};
 use crate::parquet_reader::{open_committed, reader_of};
-use crate::table::file_tags::{FileTags, import_stamp};
 use crate::table_file::complete;
 use crate::{EVENT_TIME, Error, IS_DELETED, OfflineTable, WRITE_TIME};
 
@@ -165,7 +165,7 @@ fn new_files(actions: Vec<Action>) -> Option<(Vec<DataFile>, i64)> {
         return None;
     }
     let replaces = !removes.is_empty();
-    // Statistics are backfilled by naming a file again.
+    // Missing statistics are added by naming a file again.
     adds.retain(|add| add.data_change || replaces);
     let (change, mut added) = (i64::try_from(adds.len()).ok()? - i64::try_from(removes.len()).ok()?, Vec::new());
     for add in adds {

@@ -22,7 +22,7 @@ use granary_types::{
 };
 
 use crate::Error;
-use crate::table::schema::{arrow_schema, feature_type};
+use crate::schema::{arrow_schema, feature_type};
 
 /// The `granary_operation` of imported rows of one record and event time whose order another program's `UPDATE` has made unknown.
 pub const UNORDERED: &str = "unordered";

@@ -16,12 +16,12 @@ use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use granary_types::EventTime;
 
+use crate::file_tags::import_stamp;
+use crate::layout::{is_granary_file_path, time_directory_of};
 use crate::optimize::replacement::Replacement;
 use crate::parquet_file::directory;
 use crate::parquet_reader::{open_committed, read_columns};
-use crate::table::file_tags::import_stamp;
-use crate::table::layout::{is_granary_file_path, time_directory_of};
-use crate::table::schema::{EVENT_TIME, EXPIRES_AT, IS_DELETED, WRITE_TIME};
+use crate::schema::{EVENT_TIME, EXPIRES_AT, IS_DELETED, WRITE_TIME};
 use crate::table_file::{TableFile, complete};
 use crate::{Error, OfflineTable, OptimizeScope};
 

@@ -1,17 +1,15 @@
 //! The Delta table of one feature group: opening, creating, adding columns, reading offsets, and the snapshot for
 //! readers.
 
-mod ancestors;
+pub(crate) mod ancestors;
 pub(crate) mod checksum;
 pub(crate) mod commit;
 pub(crate) mod drops;
-pub(crate) mod file_tags;
-pub(crate) mod layout;
+pub(crate) mod file_stamps;
 pub(crate) mod log;
 pub(crate) mod notes;
 mod owner;
-pub(crate) mod schema;
-mod transactions;
+pub(crate) mod transactions;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -33,12 +31,12 @@ use url::Url;
 
 use crate::markers::Markers;
 use crate::parquet_file::WrittenFile;
+use crate::schema::{arrow_schema, delta_columns, evolved_columns};
 use crate::table::commit::is_conflict;
 use crate::table::drops::Drops;
-use crate::table::file_tags::ImportStamps;
+use crate::table::file_stamps::ImportStamps;
 use crate::table::log::LogFile;
 use crate::table::owner::owner_properties;
-use crate::table::schema::{arrow_schema, delta_columns, evolved_columns};
 use crate::table::transactions::TransactionCache;
 use crate::warehouse::durable_local::sync_directory;
 use crate::{Error, OfflineRow, Warehouse, data_skipping, parquet_file};

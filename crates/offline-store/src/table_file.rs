@@ -20,12 +20,13 @@ use granary_types::{EventTime, FeatureGroup, WriteStamp};
 use object_store::path::Path;
 
 use crate::blocking::run_blocking;
+use crate::file_tags::{FileTags, import_ttl};
 use crate::parquet_reader::{open_committed, read_columns};
-use crate::table::file_tags::{FileTags, ImportStamps, import_ttl};
-use crate::table::schema::{
+use crate::schema::{
     API_INVOCATION_TIME, EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, OPERATION, WRITE_STAMP, WRITE_TIME,
     arrow_schema,
 };
+use crate::table::file_stamps::ImportStamps;
 use crate::{Error, OfflineTable};
 
 /// A file as a version of the table names it.

@@ -15,6 +15,7 @@ use object_store::ObjectStoreExt;
 use object_store::path::Path;
 use serde::Deserialize;
 
+use crate::table::ancestors::Ancestry;
 use crate::table::log::{LOG_DIRECTORY, LogFileKind, list_log};
 use crate::{Error, OfflineTable};
 
@@ -38,17 +39,6 @@ pub struct TableVersion {
     pub committed_at_micros: i64,
     /// Delta's name of the operation, such as `WRITE`, if the commit has one.
     pub operation: Option<String>,
-}
-
-/// What the log says about an earlier version.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Ancestry {
-    /// The later commits were made on this version.
-    Proven,
-    /// A commit of this version, or a commit that the proof needs, is from another copy of the table.
-    Replaced,
-    /// A commit that the proof needs has left the log.
-    Expired,
 }
 
 /// A line of a commit. Other actions than `commitInfo` are ignored.

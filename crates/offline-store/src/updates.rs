@@ -17,7 +17,7 @@ use granary_types::EventTime;
 use serde_json::Value;
 
 use crate::error::UPDATES_ACCEPTED_PROPERTY;
-use crate::table::layout::{is_granary_file_name, name_of};
+use crate::layout::{is_granary_file_name, name_of};
 use crate::{Error, OfflineTable};
 
 /// The application transactions with the times of [`Updates`].

@@ -12,11 +12,11 @@ use granary_types::ErrorKind;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};
 
+use crate::layout::is_granary_file_path;
 use crate::optimize::replacement::UNCOMMITTED_AGE_MAX;
 use crate::parquet_file::is_written_for;
 use crate::parquet_reader::{ReadError, read_footer};
 use crate::replaced_files::ReplacedImports;
-use crate::table::layout::is_granary_file_path;
 use crate::{AsOf, Error, OfflineTable};
 
 /// The least age of an orphan that is deleted, whatever the table's properties say.

@@ -7,7 +7,7 @@ use object_store::path::Path;
 use object_store::{ObjectStoreExt, WriteMultipart};
 
 use crate::Error;
-use crate::table::layout::has_group_directory;
+use crate::layout::has_group_directory;
 
 /// The number of objects that are copied at the same time. Each holds about three parts in memory.
 const OBJECTS_IN_FLIGHT: usize = 8;

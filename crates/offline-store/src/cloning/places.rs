@@ -6,7 +6,7 @@ use granary_types::FeatureGroup;
 use object_store::path::Path;
 use url::Url;
 
-use crate::table::layout::store_path;
+use crate::layout::store_path;
 use crate::{Error, Warehouse};
 
 impl Warehouse {

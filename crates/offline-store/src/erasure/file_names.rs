@@ -10,7 +10,7 @@ use deltalake_core::protocol::DeltaOperation;
 use futures::TryStreamExt;
 use object_store::ObjectMeta;
 
-use crate::table::layout::is_granary_file_path;
+use crate::layout::is_granary_file_path;
 use crate::table::log::LOG_DIRECTORY;
 use crate::{Error, Mentions, OfflineTable};
 

@@ -11,8 +11,8 @@ use futures::future::BoxFuture;
 use object_store::path::Path;
 
 use crate::blocking::run_blocking;
+use crate::layout::is_granary_file_path;
 use crate::parquet_reader::{open_committed, read_columns};
-use crate::table::layout::is_granary_file_path;
 use crate::{Error, OfflineTable};
 
 /// The texts that are searched for, by the name of a String column.

@@ -6,14 +6,14 @@ use deltalake_core::logstore::get_actions;
 use granary_types::FeatureGroup;
 use serde_json::Value;
 
-use super::columns::parse_day;
 use super::invalid;
 use super::manifest::DataFile;
 use super::metadata::{DeltaVersion, Metadata};
 use super::metadata_dir::MetadataDir;
 use crate::blocking::run_blocking;
-use crate::table::layout::{is_granary_file_name, name_of};
-use crate::table::schema::EVENT_TIME;
+use crate::iceberg_columns::parse_day;
+use crate::layout::{is_granary_file_name, name_of};
+use crate::schema::EVENT_TIME;
 use crate::{Error, OfflineTable};
 
 /// If a document is more versions behind, all files are read from the newest version, and not commit by commit.

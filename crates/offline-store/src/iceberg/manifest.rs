@@ -10,12 +10,12 @@ use chrono::NaiveDate;
 use granary_types::FeatureGroup;
 use serde_json::{Value, json};
 
-use super::columns::{event_time_id, partition_name, schema_id, schema_json};
 use super::invalid;
 use super::partition_spec::{
     PARTITION_ID, PARTITIONED_BY_DAY, UNPARTITIONED, has_dates, partition_spec, partition_spec_fields,
 };
 use crate::Error;
+use crate::iceberg_columns::{event_time_id, partition_name, schema_id, schema_json};
 
 /// A Parquet file in a manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -7,8 +7,8 @@ use granary_types::FeatureGroup;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::columns::{last_column_id, name_mapping, schema_id, schema_json};
 use super::partition_spec::{PARTITION_ID, PARTITIONED_BY_DAY, UNPARTITIONED, partition_spec};
+use crate::iceberg_columns::{last_column_id, name_mapping, schema_id, schema_json};
 use crate::table::GROUP_PROPERTY;
 
 /// The property with the version of the Delta table that the metadata shows.

@@ -18,7 +18,7 @@ use object_store::path::Path;
 use object_store::{ObjectStore, ObjectStoreExt, PutMode};
 use url::{Position, Url};
 
-use crate::table::layout::alphanumeric;
+use crate::layout::alphanumeric;
 use crate::{Error, Warehouse};
 
 const DIRECTORY: &str = "metadata";

@@ -3,7 +3,7 @@
 use granary_types::{FeatureGroup, FeatureType};
 use serde_json::{Value, json};
 
-use super::columns::{DAY_LEN, event_time_feature_id, partition_name};
+use crate::iceberg_columns::{DAY_LEN, event_time_feature_id, partition_name};
 
 /// The partition spec of files whose rows all have the same day.
 pub(crate) const PARTITIONED_BY_DAY: i32 = 0;

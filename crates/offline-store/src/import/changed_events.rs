@@ -13,9 +13,9 @@ use granary_ingest::columns::scalar_at;
 use granary_types::{EventTime, FeatureGroup, Scalar};
 use object_store::path::Path;
 
+use crate::file_tags::FileTags;
 use crate::markers::Markers;
 use crate::parquet_reader::{open_committed, read_columns};
-use crate::table::file_tags::FileTags;
 use crate::table_file::complete;
 use crate::{EVENT_TIME, Error, IS_DELETED, OPERATION, OfflineTable, Operation, REVERTED_STAMP};
 

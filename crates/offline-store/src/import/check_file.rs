@@ -15,14 +15,15 @@ use object_store::ObjectMeta;
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
 use parquet::file::metadata::ParquetMetaData;
 
-use super::check_pages::ImportMemory;
+use super::check_pages::reserve_memory;
 use super::check_rows::{TimeLimits, check_int96_years, check_rows, example_event_time};
 use super::fingerprint::content_crc32;
 use super::rejection::Rejection;
 use super::scan::is_data_file;
 use crate::parquet_file::{base_version, is_written_by_granary, is_written_for};
 use crate::parquet_reader::read_footer;
-use crate::table::schema::{API_INVOCATION_TIME, SEQUENCE, WRITE_TIME, arrow_schema};
+use crate::schema::{API_INVOCATION_TIME, SEQUENCE, WRITE_TIME, arrow_schema};
+use crate::warehouse::import_memory::ImportMemory;
 
 /// Time zones that all readers treat as UTC.
 const UTC_NAMES: [&str; 3] = ["UTC", "Etc/UTC", "+00:00"];
@@ -75,7 +76,7 @@ pub(super) async fn check_file(
     if is_copy(&footer) {
         return Err(Rejection::copy());
     }
-    let _memory = memory.reserve(store, meta, &footer).await?;
+    let _memory = reserve_memory(memory, store, meta, &footer).await?;
     let metadata = ArrowReaderMetadata::try_new(footer, ArrowReaderOptions::new())?;
     if let Err(reason) = check_columns(metadata.schema(), group) {
         let example = example_event_time(store, meta, metadata, group).await;

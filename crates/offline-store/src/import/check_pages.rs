@@ -16,50 +16,35 @@ use parquet::errors::ParquetError;
 use parquet::file::metadata::{ColumnChunkMetaData, ParquetMetaData, RowGroupMetaData};
 use parquet::file::reader::{ChunkReader, Length};
 use parquet::file::serialized_reader::SerializedPageReader;
-use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::sync::SemaphorePermit;
 
 use super::rejection::Rejection;
 use crate::parquet_reader::read;
+use crate::warehouse::import_memory::ImportMemory;
 
 /// A page is in memory once without compression, and once as values.
 const PAGE_COPIES: u64 = 2;
 
-/// The memory that the checks of all external files share.
-#[derive(Debug)]
-pub(crate) struct ImportMemory {
-    /// One permit is one MiB.
-    free: Semaphore,
-    mib_max: u32,
-}
-
-impl ImportMemory {
-    pub(crate) fn new(bytes_max: usize) -> Self {
-        let mib_max = u32::try_from(bytes_max >> 20).unwrap_or(u32::MAX).max(1);
-        Self { free: Semaphore::new(mib_max as usize), mib_max }
-    }
-
-    /// Waits for the memory that reading a file takes.
-    ///
-    /// # Errors
-    /// `Refused` if a row group needs more than all the memory, or has values that are too long for a record.
-    pub(super) async fn reserve(
-        &self,
-        store: &ObjectStoreRef,
-        meta: &ObjectMeta,
-        footer: &ParquetMetaData,
-    ) -> Result<SemaphorePermit<'_>, Rejection> {
-        let mib = footer.row_groups().iter().map(upper_bound).max().unwrap_or(0).div_ceil(1 << 20);
-        let permit = self.free.acquire_many(u32::try_from(mib).unwrap_or(u32::MAX).min(self.mib_max)).await;
-        let file = File { store, meta, bytes_max: u64::from(self.mib_max) << 20 };
-        for row_group in footer.row_groups() {
-            file.check_row_group(row_group).await?;
-            for chunk in row_group.columns() {
-                check_list_lengths(row_group, chunk)?;
-                file.check_dictionary(chunk).await?;
-            }
+/// Waits for the memory that reading a file takes.
+///
+/// # Errors
+/// `Refused` if a row group needs more than all the memory, or has values that are too long for a record.
+pub(super) async fn reserve_memory<'a>(
+    memory: &'a ImportMemory,
+    store: &ObjectStoreRef,
+    meta: &ObjectMeta,
+    footer: &ParquetMetaData,
+) -> Result<SemaphorePermit<'a>, Rejection> {
+    let permit = memory.reserve(footer.row_groups().iter().map(upper_bound).max().unwrap_or(0)).await;
+    let file = File { store, meta, bytes_max: memory.bytes_max() };
+    for row_group in footer.row_groups() {
+        file.check_row_group(row_group).await?;
+        for chunk in row_group.columns() {
+            check_list_lengths(row_group, chunk)?;
+            file.check_dictionary(chunk).await?;
         }
-        Ok(permit.expect("the semaphore is never closed"))
     }
+    Ok(permit)
 }
 
 /// The memory of a row group in which each column has one page, in bytes.

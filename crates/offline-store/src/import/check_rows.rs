@@ -24,9 +24,9 @@ use parquet::arrow::arrow_reader::ArrowReaderMetadata;
 use super::rejection::Rejection;
 use crate::blocking::run_blocking;
 use crate::data_skipping::Statistics;
+use crate::file_tags::stamp_of_micros;
 use crate::parquet_reader::{BATCH_ROWS, read_columns, reader_of};
-use crate::table::file_tags::stamp_of_micros;
-use crate::table::schema::{API_INVOCATION_TIME, SEQUENCE, WRITE_TIME, feature_type, timestamp};
+use crate::schema::{API_INVOCATION_TIME, SEQUENCE, WRITE_TIME, feature_type, timestamp};
 
 /// Columns for which other programs may write timestamps.
 const TIMESTAMP_COLUMNS: [&str; 2] = [WRITE_TIME, API_INVOCATION_TIME];

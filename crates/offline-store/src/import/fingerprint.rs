@@ -10,8 +10,8 @@ use futures::TryStreamExt;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};
 
+use crate::file_tags::FileTags;
 use crate::parquet_reader::ReadError;
-use crate::table::file_tags::FileTags;
 use crate::{Error, OfflineTable};
 
 /// Some stores list milliseconds, but give whole seconds for a single object. So the log's time may be this much later.

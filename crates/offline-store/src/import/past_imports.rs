@@ -19,7 +19,7 @@ use xxhash_rust::xxh3::xxh3_128;
 
 use super::check_file::ExternalFile;
 use super::fingerprint::CommittedFile;
-use crate::table::file_tags::FileTags;
+use crate::file_tags::FileTags;
 use crate::{Error, OfflineTable, Warehouse};
 
 const PUTS_IN_FLIGHT: usize = 16;

@@ -15,7 +15,7 @@ use serde_json::Value;
 
 use super::RejectedFiles;
 use super::scan::ScanResult;
-use crate::table::file_tags::FileTags;
+use crate::file_tags::FileTags;
 use crate::{Error, OfflineTable};
 
 /// Readers of the directory do not see it.

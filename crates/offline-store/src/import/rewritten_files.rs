@@ -17,7 +17,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use granary_types::WriteStamp;
 use object_store::path::Path;
 
-use crate::table::file_tags::{FileTags, import_stamp, import_ttl, modified_at, stamp_of_micros};
+use crate::file_tags::{FileTags, import_stamp, import_ttl, modified_at, stamp_of_micros};
 use crate::table_file::TableFile;
 use crate::{Error, OfflineTable};
 

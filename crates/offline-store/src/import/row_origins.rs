@@ -18,7 +18,7 @@ use futures::{StreamExt, TryStreamExt, stream};
 use granary_types::FeatureGroup;
 
 use super::rewritten_files::Origin;
-use crate::table::file_tags::import_ttl;
+use crate::file_tags::import_ttl;
 use crate::table_file::{TableFile, complete};
 use crate::{EVENT_TIME, Error, IS_DELETED, OPERATION, OfflineTable, UNORDERED, WRITE_TIME};
 

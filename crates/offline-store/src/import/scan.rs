@@ -12,7 +12,7 @@ use object_store::{ObjectMeta, ObjectStoreExt};
 use super::RejectedFiles;
 use super::fingerprint::CommittedFile;
 use super::removed_files::RemovedFiles;
-use crate::table::layout::{is_granary_file_name, name_of};
+use crate::layout::{is_granary_file_name, name_of};
 use crate::table::log::list_log;
 use crate::{Error, OfflineTable, Warehouse};
 

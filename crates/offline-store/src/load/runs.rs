@@ -7,7 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
-use crate::table::schema::NOT_SERVED;
+use crate::schema::NOT_SERVED;
 
 /// The runs of one version of a scheduled view.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, HashSet};
 
 use granary_types::WriteStamp;
 
-use crate::table::file_tags::import_stamp;
-use crate::table::layout::{is_granary_file_name, name_of, time_directory_of};
+use crate::file_tags::import_stamp;
+use crate::layout::{is_granary_file_name, name_of, time_directory_of};
 use crate::table_file::TableFile;
 use crate::{Error, OfflineTable};
 

@@ -10,8 +10,8 @@ use deltalake_core::protocol::DeltaOperation;
 use futures::TryStreamExt;
 
 use super::plan::FILE_BYTES;
+use crate::file_tags::import_stamp;
 use crate::file_writer::FileWriter;
-use crate::table::file_tags::import_stamp;
 use crate::table_file::TableFile;
 use crate::{Error, OfflineTable, WrittenFile};
 

@@ -7,12 +7,22 @@ use deltalake_core::kernel::{Action, Transaction};
 use deltalake_core::logstore::get_actions;
 
 use crate::table::transactions::Transactions;
-use crate::time_travel::Ancestry;
 use crate::{Error, OfflineTable};
 
 const APPLICATION_PREFIX: &str = "granary.log.ancestor.";
 const VERSION_BITS: u32 = 32;
 const RANDOM_BITS: u32 = 31;
+
+/// What the log says about an earlier version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Ancestry {
+    /// The later commits were made on this version.
+    Proven,
+    /// A commit of this version, or a commit that the proof needs, is from another copy of the table.
+    Replaced,
+    /// A commit that the proof needs has left the log.
+    Expired,
+}
 
 /// A commit of Granary: its version in the high bits, and its random number in the low bits.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

@@ -7,9 +7,8 @@
 
 use deltalake_core::kernel::{Action, Transaction};
 
-use crate::table::ancestors::link_actions;
+use crate::table::ancestors::{Ancestry, link_actions};
 use crate::table::transactions::Transactions;
-use crate::time_travel::Ancestry;
 use crate::{Error, OfflineTable};
 
 /// The table property with the time at which a loss was last accepted, in milliseconds since the Unix epoch.

@@ -18,7 +18,10 @@ use parking_lot::Mutex;
 use url::Url;
 
 use crate::blocking::run_blocking;
-use crate::{Error, OfflineTable, erasure};
+use crate::{Error, OfflineTable};
+
+/// The application transaction whose version is the table version of the last erasure.
+pub(crate) const ERASURE_TRANSACTION: &str = "granary.erasure";
 
 /// The application transactions in one version of a table.
 #[derive(Debug, Clone)]
@@ -81,7 +84,7 @@ impl OfflineTable {
             for action in get_actions(version, &commit)? {
                 match action {
                     // The commits before were deleted, and a writer that was behind may have created one of them again.
-                    Action::Txn(transaction) if transaction.app_id == erasure::TRANSACTION => return Ok(None),
+                    Action::Txn(transaction) if transaction.app_id == ERASURE_TRANSACTION => return Ok(None),
                     Action::Txn(transaction) => drop(by_application.insert(transaction.app_id, transaction.version)),
                     _ => {}
                 }

@@ -7,7 +7,7 @@ use object_store::path::Path;
 use url::Position;
 
 use super::{PRIVATE_DIRECTORY, open_store, parse_root};
-use crate::table::layout::{has_group_directory, store_path};
+use crate::layout::{has_group_directory, store_path};
 use crate::{Error, Warehouse};
 
 const DIRECTORY: &str = "backup";

@@ -12,7 +12,7 @@ use granary_types::FeatureGroup;
 use parquet::arrow::PARQUET_FIELD_ID_META_KEY;
 use serde_json::{Value, json};
 
-use crate::table::schema::{EVENT_TIME, arrow_schema, feature_type};
+use crate::schema::{EVENT_TIME, arrow_schema, feature_type};
 
 /// The field id of the first feature.
 const FIRST_FEATURE: i32 = 11;

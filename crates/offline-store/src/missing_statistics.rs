@@ -1,4 +1,4 @@
-//! Backfills the statistics and tags of files that other Delta writers have committed without them.
+//! Adds the statistics and tags of files that other Delta writers have committed without them.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -15,11 +15,11 @@ use parquet::errors::ParquetError;
 use serde_json::Value;
 
 use crate::data_skipping::{PROPERTY, Statistics, column_list, covers, indexed_columns};
+use crate::file_tags::{FileTags, latest_stamp_of, modified_at};
 use crate::markers::Markers;
 use crate::parquet_file::is_written_by_granary;
 use crate::parquet_reader::{open_committed, read_columns};
-use crate::table::file_tags::{FileTags, latest_stamp_of, modified_at};
-use crate::table::schema::EVENT_TIME;
+use crate::schema::EVENT_TIME;
 use crate::{Error, OfflineTable};
 
 /// The most files that are read in one call.
@@ -40,7 +40,7 @@ impl OfflineTable {
     ///
     /// # Errors
     /// [`Error::ObjectStore`], [`Error::Table`], [`Error::Busy`].
-    pub(crate) async fn backfill_statistics(&mut self) -> Result<(), Error> {
+    pub(crate) async fn add_missing_statistics(&mut self) -> Result<(), Error> {
         if self.statistics_checked_at == Some(self.version()) {
             return Ok(());
         }
