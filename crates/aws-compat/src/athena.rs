@@ -3,11 +3,10 @@
 //! * [`statement`] parses the statements that change or describe the data catalog, and recognizes queries.
 //! * [`executions`] stores query executions, so that any process can report them and none runs forever after a crash.
 //! * [`run`] runs an execution, and [`values`] writes its result in Athena's format.
-//! * [`results`] reads results in pages, and [`execution_id`] knows whose they are.
+//! * [`results`] reads results in pages, and [`crate::execution_id`] knows whose they are.
 //!
 //! An invalid statement is an execution that failed, never an error of the call.
 
-pub(crate) mod execution_id;
 mod executions;
 mod operations;
 mod parameters;
@@ -15,7 +14,6 @@ mod results;
 mod routes;
 mod run;
 mod statement;
-pub(crate) mod types;
 mod values;
 
 use std::sync::Arc;
@@ -33,7 +31,6 @@ use crate::glue::Glue;
 use crate::json::{AwsError, to_response};
 use crate::object_paths::ObjectPaths;
 pub(crate) use executions::Executions;
-pub(crate) use statement::{PARQUET_INPUT, PARQUET_OUTPUT, PARQUET_SERDE};
 
 /// How often executions are deleted that Athena would no longer remember.
 const CLEANUP_INTERVAL: Duration = Duration::from_secs(3_600);

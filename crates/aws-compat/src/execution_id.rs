@@ -23,7 +23,7 @@ const ID_LEN: usize = 36;
 const HASH_DIGITS: usize = 14;
 
 /// A new id for an execution of `principal`, which is `None` without authentication.
-pub(super) fn new_id(now_ms: u64, random: u128, principal: Option<&str>) -> String {
+pub(crate) fn new_id(now_ms: u64, random: u128, principal: Option<&str>) -> String {
     let unowned = (u128::from(now_ms) << 86) | (random >> 42);
     with_owner(Builder::from_custom_bytes(unowned.to_be_bytes()).into_uuid(), principal).to_string()
 }
@@ -37,13 +37,13 @@ fn with_owner(id: Uuid, principal: Option<&str>) -> Uuid {
 }
 
 /// Whether a string is a valid id, so that it is safe in a path.
-pub(super) fn is_id(text: &str) -> bool {
+pub(crate) fn is_id(text: &str) -> bool {
     text.len() == ID_LEN
         && text.bytes().all(|byte| byte == b'-' || byte.is_ascii_digit() || (b'a'..=b'f').contains(&byte))
 }
 
 /// The time in an id, in milliseconds since the Unix epoch.
-pub(super) fn millis_of(id: &str) -> Option<u64> {
+pub(crate) fn millis_of(id: &str) -> Option<u64> {
     u64::try_from(Uuid::try_parse(id).ok()?.as_u128() >> 86).ok()
 }
 

@@ -31,12 +31,12 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value};
 
 use crate::Settings;
-use crate::athena::types::parse_hive_type;
 use crate::documents::Documents;
+use crate::hive::parse_hive_type;
 use crate::json::{AwsError, to_response};
-use crate::lake_formation::locations::Locations;
-use crate::lake_formation::permissions::{Permission, Permissions, TableId};
 use crate::object_paths::{ObjectPaths, PathError, S3Uri};
+use crate::registered_locations::Locations;
+use crate::table_permissions::{Permission, Permissions, TableId};
 use storage::StorageDescriptor;
 
 /// The default database of feature groups. SDKs expect it to exist before any group does.

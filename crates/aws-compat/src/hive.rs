@@ -1,8 +1,12 @@
-//! Converts between Hive's types, with which users declare tables, and Arrow's.
+//! Hive's types and classes, with which users declare tables, and the conversion between these types and Arrow's.
 
 use std::sync::Arc;
 
 use arrow::datatypes::{DataType, Field, TimeUnit};
+
+pub(crate) const PARQUET_INPUT: &str = "org.apache.hadoop.hive.ql.io.parquet.MapredParquetInputFormat";
+pub(crate) const PARQUET_OUTPUT: &str = "org.apache.hadoop.hive.ql.io.parquet.MapredParquetOutputFormat";
+pub(crate) const PARQUET_SERDE: &str = "org.apache.hadoop.hive.ql.io.parquet.serde.ParquetHiveSerDe";
 
 /// The deepest nesting of lists. All code that handles a type recurses to this depth.
 const DEPTH_MAX: usize = 16;

@@ -7,7 +7,7 @@ use http::{Response, StatusCode};
 
 use crate::Settings;
 use crate::documents::digest;
-use crate::s3::parse_form;
+use crate::url_encoding::parse_form;
 use crate::xml::Xml;
 
 const STS: &str = "https://sts.amazonaws.com/doc/2011-06-15/";

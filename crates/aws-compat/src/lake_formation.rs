@@ -1,15 +1,13 @@
 //! AWS Lake Formation: permissions on the tables of the data catalog, and registered locations in S3.
 //!
-//! * [`permissions`] stores grants and evaluates them for Glue and Athena.
-//! * [`locations`] stores the registered locations.
+//! * [`crate::table_permissions`] stores grants and evaluates them for Glue and Athena.
+//! * [`crate::registered_locations`] stores the registered locations.
 //! * [`operations`] and [`grants`] implement the service's operations.
 //!
 //! Grants restrict what the policies permit, and never add to it (ADR 16).
 
 mod grants;
-pub(crate) mod locations;
 mod operations;
-pub(crate) mod permissions;
 
 use axum::body::Body;
 use granary_api::aws::Call;
@@ -19,8 +17,8 @@ use http::Response;
 use crate::documents::Documents;
 use crate::glue::Glue;
 use crate::json::to_response;
-use locations::Locations;
-use permissions::Permissions;
+use crate::registered_locations::Locations;
+use crate::table_permissions::Permissions;
 
 /// Handles Lake Formation's operations for the caller of `glue`.
 #[derive(Debug)]

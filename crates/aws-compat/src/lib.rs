@@ -3,7 +3,7 @@
 //!
 //! * `athena` runs SQL queries and stores their results; `granary_query::trino` implements the SQL.
 //! * `glue` is the data catalog: feature groups as tables, and databases and tables that users create.
-//! * `lake_formation` has the permissions on tables.
+//! * `lake_formation` changes `table_permissions` and `registered_locations`, which `glue` obeys.
 //! * `s3` serves the warehouse's own objects, so that a laptop needs no other S3.
 //! * `access` and `object_access` decide what a caller may do with them.
 //! * `erasure` lets purges reach their documents.
@@ -16,14 +16,19 @@ mod access;
 mod athena;
 mod documents;
 mod erasure;
+mod execution_id;
 mod glue;
+mod hive;
 mod identity;
 mod json;
 mod lake_formation;
 mod object_access;
 mod object_paths;
+mod registered_locations;
 mod s3;
 mod settings;
+mod table_permissions;
+mod url_encoding;
 mod xml;
 
 use std::sync::Arc;

@@ -23,8 +23,8 @@ use granary_types::{Error, ErrorKind, FeatureGroup};
 use object_store::ObjectMeta;
 use object_store::path::Path;
 
-use crate::athena::execution_id::is_result_of_another;
 use crate::documents::Documents;
+use crate::execution_id::is_result_of_another;
 use crate::object_paths::{ObjectPaths, PathError, S3Uri, is_group_directory};
 
 /// The most files of a user's table that are checked for a query.

@@ -11,13 +11,13 @@ use crate::object_paths::S3Uri;
 
 /// A registered location.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct RegisteredLocation {
+pub(crate) struct RegisteredLocation {
     /// Without a final slash.
-    pub(super) arn: String,
-    pub(super) role_arn: String,
-    pub(super) with_federation: Option<bool>,
-    pub(super) hybrid_access: Option<bool>,
-    pub(super) updated_ms: u64,
+    pub(crate) arn: String,
+    pub(crate) role_arn: String,
+    pub(crate) with_federation: Option<bool>,
+    pub(crate) hybrid_access: Option<bool>,
+    pub(crate) updated_ms: u64,
 }
 
 /// All registered locations. Cheap to clone.
@@ -32,7 +32,7 @@ fn document_name(bucket_and_prefix: &str) -> String {
 }
 
 /// The bucket and prefix of `arn:aws:s3:::bucket/prefix`.
-pub(super) fn bucket_and_prefix(arn: &str) -> Option<&str> {
+pub(crate) fn bucket_and_prefix(arn: &str) -> Option<&str> {
     let (partition, prefix) = arn.strip_prefix("arn:")?.split_once(":s3:::")?;
     let prefix = prefix.trim_end_matches('/');
     (partition.starts_with("aws") && !partition.contains(':') && !prefix.is_empty()).then_some(prefix)
@@ -52,25 +52,25 @@ impl Locations {
     }
 
     /// Stores a new location; returns whether it is new.
-    pub(super) async fn register(&self, prefix: &str, location: &RegisteredLocation) -> Result<bool> {
+    pub(crate) async fn register(&self, prefix: &str, location: &RegisteredLocation) -> Result<bool> {
         self.documents.create(&self.path(prefix), location).await
     }
 
-    pub(super) async fn get(&self, prefix: &str) -> Result<Option<RegisteredLocation>> {
+    pub(crate) async fn get(&self, prefix: &str) -> Result<Option<RegisteredLocation>> {
         self.documents.get(&self.path(prefix)).await
     }
 
-    pub(super) async fn update(&self, prefix: &str, location: &RegisteredLocation) -> Result<()> {
+    pub(crate) async fn update(&self, prefix: &str, location: &RegisteredLocation) -> Result<()> {
         self.documents.put(&self.path(prefix), location).await
     }
 
     /// Deletes a location; returns whether it existed.
-    pub(super) async fn deregister(&self, prefix: &str) -> Result<bool> {
+    pub(crate) async fn deregister(&self, prefix: &str) -> Result<bool> {
         self.documents.delete(&self.path(prefix)).await
     }
 
     /// All locations, sorted by ARN.
-    pub(super) async fn all(&self) -> Result<Vec<RegisteredLocation>> {
+    pub(crate) async fn all(&self) -> Result<Vec<RegisteredLocation>> {
         let mut all = Vec::new();
         for meta in self.documents.list(&self.directory()).await? {
             all.extend(self.documents.get::<RegisteredLocation>(&meta.location).await?);

@@ -8,7 +8,6 @@
 
 mod attributes;
 mod buckets;
-mod encoding;
 mod encryption;
 mod list;
 mod multipart;
@@ -29,12 +28,12 @@ use granary_runtime::{Runtime, TaskKind};
 use http::{Method, Response, StatusCode};
 
 pub(crate) use attributes::delete_orphaned_attributes;
-pub(crate) use encoding::{parse_form, percent_decoded};
 
 use crate::Settings;
 use crate::documents::Documents;
 use crate::object_access::ObjectAccess;
 use crate::object_paths::{ObjectPaths, PathError};
+use crate::url_encoding::{parse_form, percent_decoded};
 use crate::xml::Xml;
 use attributes::WriteLocks;
 

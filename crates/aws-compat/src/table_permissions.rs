@@ -1,4 +1,4 @@
-//! Stores and evaluates the permissions of principals on tables.
+//! Stores and evaluates the permissions on tables that Lake Formation grants to principals.
 //!
 //! Every new table is open to everybody, which Lake Formation represents as a grant to `IAM_ALLOWED_PRINCIPALS`. After
 //! that is revoked, only explicit grants count.
@@ -61,10 +61,10 @@ pub(crate) struct TableId {
 
 /// A permission that was granted to a principal.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Grant {
-    pub(super) principal: String,
-    pub(super) grantable: bool,
-    pub(super) granted_ms: u64,
+pub(crate) struct Grant {
+    pub(crate) principal: String,
+    pub(crate) grantable: bool,
+    pub(crate) granted_ms: u64,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -74,27 +74,27 @@ struct Revoked {
 
 /// The administrators of the data lake. As on AWS, they see every table but cannot read it without a grant.
 #[derive(Debug, Default, Serialize, Deserialize)]
-pub(super) struct Administrators {
-    pub(super) administrators: Vec<String>,
-    pub(super) readers: Vec<String>,
+pub(crate) struct Administrators {
+    pub(crate) administrators: Vec<String>,
+    pub(crate) readers: Vec<String>,
 }
 
 /// The grants on a table: the names of its documents.
 #[derive(Debug, Default, Clone, PartialEq, Eq)]
-pub(super) struct TableGrants(BTreeSet<String>);
+pub(crate) struct TableGrants(BTreeSet<String>);
 
 impl TableGrants {
-    pub(super) fn is_open(&self) -> bool {
+    pub(crate) fn is_open(&self) -> bool {
         !self.0.contains(IAM_REVOKED)
     }
 
     /// Whether the permission was granted to this principal.
-    pub(super) fn has(&self, principal: &str, permission: Permission) -> bool {
+    pub(crate) fn has(&self, principal: &str, permission: Permission) -> bool {
         self.0.contains(&grant_name(&digest(&[principal]), permission))
     }
 
     /// The permissions by the hash of the principal.
-    pub(super) fn grants(&self) -> BTreeMap<String, Vec<Permission>> {
+    pub(crate) fn grants(&self) -> BTreeMap<String, Vec<Permission>> {
         let mut grants: BTreeMap<String, Vec<Permission>> = BTreeMap::new();
         for (hash, name) in self.0.iter().filter_map(|name| name.split_once('-')) {
             let permission = Permission::ALL.into_iter().find(|permission| permission.name() == name);
@@ -144,7 +144,7 @@ impl Permissions {
 
     /// The grants on the tables of a database, on one table, or on all tables. A table whose permissions never changed
     /// has no entry.
-    pub(super) async fn table_grants(&self, prefix: &[&str]) -> Result<BTreeMap<TableId, TableGrants>> {
+    pub(crate) async fn table_grants(&self, prefix: &[&str]) -> Result<BTreeMap<TableId, TableGrants>> {
         let root = self.documents.path(&["lake-formation", "permissions"]);
         let directory = prefix.iter().fold(root.clone(), |path, segment| path.join(*segment));
         let mut table_grants: BTreeMap<TableId, TableGrants> = BTreeMap::new();
@@ -176,11 +176,11 @@ impl Permissions {
         Ok(administrators.iter().chain(&readers).any(|principal| self.principals.contains(principal)))
     }
 
-    pub(super) async fn administrators(&self) -> Result<Administrators> {
+    pub(crate) async fn administrators(&self) -> Result<Administrators> {
         Ok(self.documents.get(&self.settings_path()).await?.unwrap_or_default())
     }
 
-    pub(super) async fn set_administrators(&self, administrators: &Administrators) -> Result<()> {
+    pub(crate) async fn set_administrators(&self, administrators: &Administrators) -> Result<()> {
         self.documents.put(&self.settings_path(), administrators).await
     }
 
@@ -195,25 +195,25 @@ impl Permissions {
     }
 
     /// Opens a table to everybody.
-    pub(super) async fn grant_everybody(&self, table: &TableId) -> Result<()> {
+    pub(crate) async fn grant_everybody(&self, table: &TableId) -> Result<()> {
         self.documents.delete(&self.path(table, IAM_REVOKED)).await.map(drop)
     }
 
     /// Restricts a table to principals with grants.
-    pub(super) async fn revoke_everybody(&self, table: &TableId, revoked_ms: u64) -> Result<()> {
+    pub(crate) async fn revoke_everybody(&self, table: &TableId, revoked_ms: u64) -> Result<()> {
         self.documents.put(&self.path(table, IAM_REVOKED), &Revoked { revoked_ms }).await
     }
 
-    pub(super) async fn grant(&self, table: &TableId, permission: Permission, grant: &Grant) -> Result<()> {
+    pub(crate) async fn grant(&self, table: &TableId, permission: Permission, grant: &Grant) -> Result<()> {
         self.documents.put(&self.path(table, &grant_name(&digest(&[&grant.principal]), permission)), grant).await
     }
 
-    pub(super) async fn revoke(&self, table: &TableId, permission: Permission, principal: &str) -> Result<()> {
+    pub(crate) async fn revoke(&self, table: &TableId, permission: Permission, principal: &str) -> Result<()> {
         self.documents.delete(&self.path(table, &grant_name(&digest(&[principal]), permission))).await.map(drop)
     }
 
     /// The grant to a principal, by its hash; `None` if it was revoked in the meantime.
-    pub(super) async fn grant_of(&self, table: &TableId, hash: &str, permission: Permission) -> Result<Option<Grant>> {
+    pub(crate) async fn grant_of(&self, table: &TableId, hash: &str, permission: Permission) -> Result<Option<Grant>> {
         self.documents.get(&self.path(table, &grant_name(hash, permission))).await
     }
 }

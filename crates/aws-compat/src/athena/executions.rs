@@ -27,10 +27,10 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use super::execution_id::{millis_of, new_id};
 use crate::Settings;
 use crate::access::may_use;
 use crate::documents::Documents;
+use crate::execution_id::{millis_of, new_id};
 
 /// Takes the place of a text that named an erased record.
 const ERASED: &str = "-- erased by a purge";
@@ -387,7 +387,7 @@ mod tests {
     use object_store::memory::InMemory;
 
     use super::*;
-    use crate::athena::execution_id::is_id;
+    use crate::execution_id::is_id;
 
     fn executions(store: &Arc<InMemory>, single_process: bool) -> Executions {
         let documents = Documents::new(Arc::clone(store) as _, Path::from("_granary"));

@@ -7,12 +7,12 @@ use granary_auth::{Action, Caller, Resource};
 use serde::Deserialize;
 use serde_json::{Value, json};
 
-use super::execution_id::is_id;
 use super::executions::{Execution, ExecutionEnd, FinalState, Submission, TokenClaim};
 use super::statement::{Kind, Statement};
 use super::{Athena, results, routes, store_failed};
 use crate::access::{self, NO_RESOURCE, may_use, owner_name};
 use crate::documents::digest;
+use crate::execution_id::is_id;
 use crate::glue::{DEFAULT, Glue};
 use crate::json::{AwsError, JsonResult, epoch_seconds, paginate, parse_members};
 use crate::object_paths::S3Uri;

@@ -7,7 +7,7 @@ use http::Method;
 use serde_json::{Map, Value};
 
 use crate::json::{AwsError, operation_name, parse_body};
-use crate::s3::{parse_form, percent_decoded};
+use crate::url_encoding::{parse_form, percent_decoded};
 
 /// Methods, paths and operations. A part of a path in braces is a member.
 const ROUTES: [(Method, &str, &str); 14] = [

@@ -10,6 +10,8 @@ mod tokens;
 use tokens::Tokens;
 pub(super) use tokens::literal_or_comment_len;
 
+use crate::hive::{PARQUET_INPUT, PARQUET_OUTPUT, PARQUET_SERDE};
+
 /// The name of a table, in lower case. Without a database, the query's default applies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) struct TableName {
@@ -204,9 +206,6 @@ fn create(tokens: &mut Tokens<'_>) -> Result<Statement, String> {
 
 const TEXT_INPUT: &str = "org.apache.hadoop.mapred.TextInputFormat";
 const TEXT_OUTPUT: &str = "org.apache.hadoop.hive.ql.io.HiveIgnoreKeyTextOutputFormat";
-pub(crate) const PARQUET_INPUT: &str = "org.apache.hadoop.hive.ql.io.parquet.MapredParquetInputFormat";
-pub(crate) const PARQUET_OUTPUT: &str = "org.apache.hadoop.hive.ql.io.parquet.MapredParquetOutputFormat";
-pub(crate) const PARQUET_SERDE: &str = "org.apache.hadoop.hive.ql.io.parquet.serde.ParquetHiveSerDe";
 const SIMPLE_SERDE: &str = "org.apache.hadoop.hive.serde2.lazy.LazySimpleSerDe";
 
 fn create_external(tokens: &mut Tokens<'_>, name: TableName, if_not_exists: bool) -> Result<Statement, String> {

@@ -8,8 +8,7 @@ use granary_types::{Feature, FeatureGroup, OfflineConfig};
 use serde_json::{Map, Value, json};
 
 use super::Table;
-use crate::athena::types::hive_type_name;
-use crate::athena::{PARQUET_INPUT, PARQUET_OUTPUT, PARQUET_SERDE};
+use crate::hive::{PARQUET_INPUT, PARQUET_OUTPUT, PARQUET_SERDE, hive_type_name};
 
 fn offline(group: &FeatureGroup) -> Option<&OfflineConfig> {
     group.offline.as_ref().filter(|offline| !offline.disable_glue_table_creation)

@@ -10,8 +10,8 @@ use serde_json::{Map, Value, json};
 use super::{Database, Glue, Table, normalized_name, not_found, store_failed};
 use crate::access::{self, audited};
 use crate::json::{AwsError, JsonResult, epoch_seconds, operation_name, paginate, parse_body};
-use crate::lake_formation::locations::LocationSet;
-use crate::lake_formation::permissions::Permission;
+use crate::registered_locations::LocationSet;
+use crate::table_permissions::Permission;
 
 /// The most items of a page, as on AWS.
 const PAGE_MAX: usize = 100;

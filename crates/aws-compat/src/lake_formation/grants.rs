@@ -6,9 +6,9 @@ use serde_json::{Map, Value, json};
 
 use super::LakeFormation;
 use super::operations::{ALL, EVERYBODY, LakeFormationRequest, check_principal, invalid, not_found, store_failed};
-use super::permissions::{Grant, Permission, TableGrants, TableId};
 use crate::documents::digest;
 use crate::json::{AwsError, JsonResult, epoch_seconds, paginate};
+use crate::table_permissions::{Grant, Permission, TableGrants, TableId};
 
 /// Parses the names of permissions; `ALL` means every permission.
 fn permissions_of(names: &[String]) -> Result<Vec<Permission>, AwsError> {

@@ -6,11 +6,11 @@ use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 use super::LakeFormation;
-use super::locations::{RegisteredLocation, bucket_and_prefix};
-use super::permissions::Administrators;
 use crate::access::{self, NO_RESOURCE, audited};
 use crate::identity;
 use crate::json::{AwsError, JsonResult, epoch_seconds, paginate, parse_body};
+use crate::registered_locations::{RegisteredLocation, bucket_and_prefix};
+use crate::table_permissions::Administrators;
 
 /// The most items of a page, as on AWS.
 const PAGE_MAX: usize = 1_000;

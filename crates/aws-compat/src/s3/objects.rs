@@ -17,9 +17,10 @@ use super::attributes::ObjectAttributes;
 use super::buckets::no_content;
 use super::payload::Payload;
 use super::range::{conditions_hold, parse_range};
-use super::{NAMESPACE, Request, S3, S3Error, S3Result, WRITE_CONDITIONS, check_version, parse_form, percent_decoded};
+use super::{NAMESPACE, Request, S3, S3Error, S3Result, WRITE_CONDITIONS, check_version};
 use crate::object_access::arn;
 use crate::object_paths::S3Uri;
+use crate::url_encoding::{parse_form, percent_decoded};
 use crate::xml::{Element, Xml};
 
 /// The most keys that one call deletes, as on S3.

@@ -11,11 +11,9 @@ use serde_json::{Map, Value, json};
 use super::{ExecutionError, QueryRun, check_names, check_parquet, check_types, count_column, directory};
 use crate::access::audited;
 use crate::athena::executions::Column;
-use crate::athena::statement::{
-    CreateTable, CreateTableAs, PARQUET_INPUT, PARQUET_OUTPUT, PARQUET_SERDE, Statement, TableName,
-};
-use crate::athena::types::{has_hive_type, hive_type_name};
+use crate::athena::statement::{CreateTable, CreateTableAs, Statement, TableName};
 use crate::glue::Table;
+use crate::hive::{PARQUET_INPUT, PARQUET_OUTPUT, PARQUET_SERDE, has_hive_type, hive_type_name};
 use crate::json::AwsError;
 
 /// A table to create after its files are written.
