@@ -1,4 +1,4 @@
-//! The meter of a principal or feature group: its token buckets and its counters in one process.
+//! The meter of a principal or feature group: its rate limits and its counters in one process.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use tokio::time::Instant;
 
 use crate::daily_usage::{GroupUse, RecentUses};
-use crate::token_bucket::{TokenBucket, UNNAMED};
+use crate::rate_limit::{TokenBucket, UNNAMED};
 
 /// The reported rates are means over so many intervals.
 const INTERVALS: usize = 10;

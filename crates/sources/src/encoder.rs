@@ -10,12 +10,12 @@ use tokio::runtime::Handle;
 
 use crate::Connection;
 use crate::context::Context;
+use crate::dead_letter::{MessageId, Rejected};
 use crate::format::debezium::DELETE_HINT;
 use crate::format::{Format, Json};
 use crate::kafka::Message;
 use crate::mapping::{Mapping, Outcome, Record};
 use crate::purges::Purges;
-use crate::rejected::{MessageId, Rejected};
 
 /// A source and its two groups, as one version of the catalog has them.
 #[derive(Debug, Clone, PartialEq)]

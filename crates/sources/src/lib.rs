@@ -8,14 +8,16 @@
 //! * A session makes a `claim` in all shards, and then writes what the `reader` reads. `lag` measures how far it is behind.
 //! * `format` turns messages into JSON, `mapping` turns JSON into the values of features, and `encoder` into writes.
 //! * `start` finds the offsets at which a run begins, and `topic_check` notices a topic that was created again.
-//! * `rejected` has the records of the messages that do not fit, `rejected_group` reads these records, and `replay` tries their
-//!   messages again, unless `history` knows a later write.
+//! * A message that does not fit is *rejected*. `dead_letter` has its record, `dead_letter_queue` reads these records,
+//!   and `replay` tries their messages again, unless `history` knows a later write.
 //! * `purges` recognises the messages of purged records, and `dating` says when a message was produced.
 
 mod claim;
 mod consumer;
 mod context;
 mod dating;
+mod dead_letter;
+mod dead_letter_queue;
 mod encoder;
 mod format;
 mod halt;
@@ -26,8 +28,6 @@ mod mapping;
 mod metrics;
 mod purges;
 mod reader;
-mod rejected;
-mod rejected_group;
 mod replay;
 mod runner;
 mod session;

@@ -13,7 +13,7 @@ use tokio::sync::OnceCell;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::dating::Dating;
-use crate::rejected::MessageId;
+use crate::dead_letter::MessageId;
 
 const PAGE_TIMEOUT: Duration = Duration::from_secs(30);
 const IN_DOUBT: &str = "the record was purged, and the message may be older than the purge, because its timestamp is missing, or \

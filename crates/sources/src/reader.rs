@@ -12,11 +12,11 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
 use crate::claim::Claim;
 use crate::dating::is_in_future;
+use crate::dead_letter::{MessageId, Rejected};
 use crate::encoder::Encoder;
 use crate::halt::Halt;
 use crate::kafka::partitions::Partitions;
 use crate::kafka::{Message, spawn_thread};
-use crate::rejected::{MessageId, Rejected};
 use crate::topic_check::{Provenance, check_fingerprint};
 
 /// The messages that are read and not yet written take about twice as much memory: as they came, and as writes.

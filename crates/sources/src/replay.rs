@@ -1,4 +1,4 @@
-//! Replays: the consumer of partition 0 tries the rejected messages again.
+//! Replays of dead letters: the consumer of partition 0 tries the rejected messages again.
 //!
 //! A message is written to its group in one shard, and deleted from the rejected messages in another. Both are writes of a
 //! partition that no topic has, whose offsets are hashes of the messages. So after a crash between the two writes, the
@@ -20,14 +20,14 @@ use xxhash_rust::xxh3::xxh3_64;
 
 use crate::claim::Claim;
 use crate::dating::Dating;
+use crate::dead_letter::{MessageId, Rejected};
+use crate::dead_letter_queue::{Copies, Place, RECORDS_PER_READ, RejectedGroup};
 use crate::halt::Halt;
 use crate::history::{self, Candidate, Rivals};
 use crate::kafka::Message;
 use crate::kafka::partitions::Partitions;
 use crate::mapping::Outcome;
 use crate::purges::Verdict;
-use crate::rejected::{MessageId, Rejected};
-use crate::rejected_group::{Copies, Place, RECORDS_PER_READ, RejectedGroup};
 use crate::session::Session;
 
 const PARTITION: u32 = u32::MAX;

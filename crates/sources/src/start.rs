@@ -9,11 +9,11 @@ use granary_proto::internal::change_source::Change;
 use granary_proto::v1::SourceRun;
 use granary_types::{Error, ErrorKind};
 
+use crate::dead_letter_queue::{Copies, RejectedGroup};
 use crate::encoder::Definitions;
 use crate::halt::Halt;
 use crate::kafka::member::Sample;
 use crate::kafka::partitions::Partitions;
-use crate::rejected_group::{Copies, RejectedGroup};
 use crate::runner::Runner;
 
 const NEW_TOPIC_RUNS_MAX: usize = 100;

@@ -1,4 +1,5 @@
-//! Keeps the cells of window views equal to their source's table (`docs/internals/adr/0044-window-views.md`).
+//! Backfills the cells of window views, and keeps them equal to their source's table
+//! (`docs/internals/adr/0044-window-views.md`).
 //!
 //! Nodes forward new puts to the cells. Everything else is one [`Repair`] from the table: the backfill, corrections,
 //! deletes, loads, reverts and purges. This crate has that protocol, and reads the table through the trait [`Source`].

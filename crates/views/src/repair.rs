@@ -1,4 +1,4 @@
-//! One round of the repair of a view from its source's table.
+//! One round of the repair of a window view from its source's table, which is also the backfill of a new view.
 //!
 //! 1. Note the table's state, and find the entities that are *dirty*: a new row replaces one of their events. A new
 //!    view, a shard that has missed events, a load and an erasure make everything dirty.

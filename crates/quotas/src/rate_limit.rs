@@ -1,4 +1,4 @@
-//! A token bucket that holds one second of its rate, and may go into debt.
+//! A rate limit: a token bucket that holds one second of its rate, and may go into debt.
 //!
 //! A request passes while its payer has no debt, whatever its size. So a batch that is larger than the bucket is not
 //! refused for ever, and the bytes of a read can be charged when they are known. Each payer has its own debt, so that a

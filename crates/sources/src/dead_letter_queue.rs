@@ -1,4 +1,4 @@
-//! Reads a source's rejected messages.
+//! Reads a source's dead letter queue, which is the feature group with its rejected messages.
 //!
 //! Each run that rejects a message stores a record of its own. All these records are one message, which has the time of its first
 //! rejection, and its place in its partition.
@@ -9,8 +9,8 @@ use granary_router::{Consistency, GetCommand, ListCommand, Router};
 use granary_types::rejected_messages::REJECTED_AT;
 use granary_types::{Error, EventTime};
 
+use crate::dead_letter::{MessageId, Rejected};
 use crate::encoder::Definitions;
-use crate::rejected::{MessageId, Rejected};
 
 pub(crate) const RECORDS_PER_READ: usize = 128;
 /// A list has at most so many records.

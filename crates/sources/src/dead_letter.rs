@@ -1,4 +1,4 @@
-//! Rejected messages, as records of the group that `granary_types::rejected_messages` describes.
+//! A dead letter: a rejected message, as a record of the group that `granary_types::rejected_messages` describes.
 
 use std::fmt;
 
