@@ -58,7 +58,7 @@ impl OfflineTable {
         Ok(())
     }
 
-    /// Makes a witnessed commit at the end of a restore, and returns its witness. The new shards have no trim watermarks
+    /// Makes a witnessed commit at the end of a restore, and returns its witness. The new shards have no trim points
     /// of the old streams, so only this witness tells the table from an older copy.
     ///
     /// # Errors
