@@ -77,7 +77,6 @@ pub struct PastLoad {
     /// The number of features that the group had, with the dropped features.
     pub features: usize,
     /// The number of the dropped features among them.
-    #[serde(default)]
     pub dropped_features: usize,
     /// The input, at least one file.
     pub files: Vec<LoadedFile>,
