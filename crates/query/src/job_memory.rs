@@ -12,7 +12,7 @@ use granary_auth::Caller;
 use parking_lot::Mutex;
 
 use crate::held_bytes::HeldBytes;
-use crate::sql::memory_pool::MeasuredPool;
+use crate::memory_pool::MeasuredPool;
 
 /// Admits jobs to a pool.
 #[derive(Debug)]

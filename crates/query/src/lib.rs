@@ -3,17 +3,18 @@
 //! * `service` has the gRPC service ([`GuardedQueryService`]) with its limits, deadlines and metrics. All queries run through
 //!   it, also those of Arrow Flight SQL.
 //! * [`Permits`] shares the concurrent queries and jobs between principals.
-//! * `sql` creates a DataFusion session for each query. Its tables are the feature groups at their newest versions. It
-//!   also corrects functions, statements and plans where DataFusion's results are wrong or surprising.
+//! * `sql` creates a DataFusion session for each query, in the dialects of [`granary_sql`].
+//! * `tables` provides the feature groups as tables, under their own names and under those of the AWS data catalog.
 //! * [`trino`] runs queries in the SQL dialect of Trino, for clients of Amazon Athena.
-//! * `access` decides which feature groups a caller sees. `sql` checks the permission to read when it opens a table.
+//! * `access` decides which feature groups a caller sees. `tables` checks the permission to read when it opens one.
 //! * [`joins`] computes point-in-time joins. It reads its input through `sql`.
 //! * `definitions` parses the statements of computed features, and `expressions` evaluates their expressions
 //!   ([`SqlEngine`]).
 //! * [`DeltaSource`] reads a user's own Delta table for `granary load`.
 //!
 //! Queries only read, except that they add missing columns. A table that does not exist yet has no rows. Only this
-//! crate uses DataFusion: `granary-jobs`, which changes tables, gets what it needs through a [`QueryHandle`].
+//! crate and `granary-sql` use DataFusion: `granary-jobs`, which changes tables, gets what it needs through a
+//! [`QueryHandle`].
 //!
 //! The CPU work of queries runs on [`Settings::tokio_runtime`], never on the threads that serve requests. A query
 //! yields to others every few milliseconds, and is cancelled when its client disconnects.
@@ -26,6 +27,7 @@ mod expressions;
 mod held_bytes;
 mod job_memory;
 pub mod joins;
+mod memory_pool;
 mod metrics;
 mod permits;
 mod repeats;
@@ -33,24 +35,26 @@ mod service;
 mod settings;
 pub mod spool;
 mod sql;
+mod tables;
 mod temp_files;
 mod trim_watermarks;
 pub mod trino;
+mod type_erased;
 
 pub use access::{GroupAccess, authorize_files, count_file_read, may_read_files};
 pub use datafusion::execution::memory_pool::MemoryReservation;
 pub use definitions::{SqlEngine, duration_literal, identifier, string_literal};
 pub use delta_source::DeltaSource;
 pub use error::Error;
+pub use granary_sql::functions::intervals::{interval_texts, is_interval};
+pub use granary_sql::refusals::local_times::InputZone;
+pub use granary_sql::type_names::type_name;
 pub use permits::{Permit, Permits};
 pub use service::{
     GuardedQueryService, QueryHandle, QueryService, ResponseStream, SELECTED, StoredProfile, StoredSkew, TableHistory,
     describe_deleted,
 };
 pub use settings::{STACK_BYTES, Settings};
-pub use sql::functions::intervals::{interval_texts, is_interval};
-pub use sql::local_times::InputZone;
 pub use sql::scheduled_query::QueryChecker;
 pub use sql::scheduled_runs::{ReadRuns, RunQueries};
-pub use sql::tables::information_schema::ListedTable;
-pub use sql::type_names::type_name;
+pub use tables::information_schema::ListedTable;

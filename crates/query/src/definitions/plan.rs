@@ -16,6 +16,7 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use granary_expressions::{Named, Plan, Scope, Store};
 use granary_proto::v1::DefinitionFile;
+use granary_sql::parser::limits::count_tokens;
 use granary_types::Error;
 use granary_types::computed::without_version;
 use xxhash_rust::xxh3::Xxh3;
@@ -25,7 +26,6 @@ use super::scheduled_view::input_names;
 use super::statement::{Kind, Statement};
 use super::text::Text;
 use crate::expressions::Planner;
-use crate::sql::limits::count_tokens;
 
 const TEXT_BYTES_MAX: usize = 8 << 20;
 const STATEMENTS_MAX: usize = 5_000;

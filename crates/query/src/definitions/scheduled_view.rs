@@ -10,6 +10,7 @@ use datafusion::sql::sqlparser::tokenizer::Location;
 use granary_ingest::columns::arrow_type;
 use granary_proto::convert::type_to_wire;
 use granary_proto::v1;
+use granary_sql::type_names::type_name;
 use granary_types::computed::COMPUTED_AT;
 use granary_types::feature_group::check_feature_name;
 use granary_types::feature_type::parse_type_name;
@@ -22,7 +23,6 @@ use super::statement::Statement;
 use super::text::Phrase;
 use crate::expressions::feature_type;
 use crate::sql::scheduled_query::{FEATURE_TYPE, QueryChecker, QueryShape};
-use crate::type_name;
 
 /// The most groups and views that a view reads, also through other views. Each read checks the permission for all.
 const INPUTS_MAX: usize = 100;

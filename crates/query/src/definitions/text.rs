@@ -6,11 +6,9 @@ use std::ops::Range;
 use datafusion::sql::sqlparser::ast::Expr;
 use datafusion::sql::sqlparser::parser::Parser;
 use datafusion::sql::sqlparser::tokenizer::{Location, Token, TokenWithSpan};
+use granary_sql::parser::limits::nested_operators;
+use granary_sql::parser::{parse_bounded, tokenize};
 use granary_types::Error;
-
-use crate::sql::bounded_parsing::parse_bounded;
-use crate::sql::limits::nested_operators;
-use crate::sql::parser_dialect::tokenize;
 
 /// Routers and nodes plan and evaluate on threads with a stack of the usual size.
 const OPERATORS_MAX: usize = 64;

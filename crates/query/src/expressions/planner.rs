@@ -18,21 +18,21 @@ use datafusion::sql::sqlparser::ast::{self, Ident, SelectItem, SetExpr};
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};
 use futures::FutureExt;
 use granary_ingest::columns::arrow_type;
+use granary_sql::functions::is_changing;
+use granary_sql::limits::values::budget::ValueLimits;
+use granary_sql::limits::values::rules::LimitValues;
+use granary_sql::parser::{parse_bounded, tokenize};
+use granary_sql::syntax::ast::{folded, parse_query};
+use granary_sql::syntax::visitor::{Rewriter, rewrite_expression};
+use granary_sql::type_names::type_name;
+use granary_sql::{CATALOG, SCHEMA, rewrite, workarounds};
 use granary_types::computed::Variable;
 use granary_types::{ApiError, CollectionType, FeatureType};
 use parking_lot::Mutex;
 
 use crate::error::Error;
-use crate::sql::bounded_parsing::parse_bounded;
-use crate::sql::functions::is_changing;
-use crate::sql::parser_dialect::tokenize;
-use crate::sql::rewrite::ast::{folded, parse_query};
-use crate::sql::rewrite::visitor::{Rewriter, rewrite_expression};
-use crate::sql::type_erased::TypeErased;
-use crate::sql::type_names::type_name;
-use crate::sql::value_limits::budget::ValueLimits;
-use crate::sql::value_limits::rules::LimitValues;
-use crate::sql::{CATALOG, SCHEMA, expression_state, rewrite, workarounds};
+use crate::sql::expression_state;
+use crate::type_erased::TypeErased;
 
 const ONE_ROW: &str =
     "an expression sees one row at a time: aggregates, windows, unnest and subqueries are not allowed in it";

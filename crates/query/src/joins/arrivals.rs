@@ -14,10 +14,10 @@ use granary_offline_store::{
     EFFECTIVE_STAMP, IS_ONLINE, LoadHistory, LoadState, PastLoad, SEQUENCE, STREAM, WRITE_STAMP,
 };
 use granary_placement::slot_of;
+use granary_sql::plans::computed_column::derive;
 use granary_types::{FeatureGroup, NumberText};
 
 use crate::Error;
-use crate::sql::tables::computed_column::derive;
 
 /// The effective stamps of a table's rows; `None` if the table's own column has them all.
 pub(crate) fn effective_stamps(group: &FeatureGroup, history: LoadHistory) -> Result<Option<Expr>, Error> {

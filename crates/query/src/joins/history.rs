@@ -27,8 +27,8 @@ use super::{HISTORY, JoinSpec, JoinedGroup, provenance};
 use crate::Error;
 use crate::expressions::Planner;
 use crate::sql::Session;
-use crate::sql::tables::open_tables::Scannable;
-use crate::sql::tables::valid_rows::{self, is_restore};
+use crate::tables::open_tables::Scannable;
+use crate::tables::valid_rows::{self, is_restore};
 
 /// A feature group's table at one version, and how it is joined.
 #[derive(Clone)]

@@ -14,7 +14,7 @@ use granary_types::ApiError;
 use super::{CompositeKey, JoinSpec, JoinedFeature, JoinedGroup, Signature};
 use crate::GroupAccess;
 use crate::sql::Session;
-use crate::sql::tables::history_uses::Join;
+use crate::tables::history_uses::Join;
 
 /// The feature groups to join, from the request or from its feature service, and the version of that service.
 pub(crate) fn joins_of(

@@ -21,7 +21,7 @@ use super::provenance::{EVENT_TIME, SEQUENCE};
 use super::view_scan::{ViewScan, Wanted};
 use crate::error::Error;
 use crate::sql::Session;
-use crate::sql::tables::open_tables::Scannable;
+use crate::tables::open_tables::Scannable;
 
 /// The new rows are looked for in at most this many periods of event time, each of which takes a scan.
 const PERIODS_MAX: usize = 8;

@@ -23,13 +23,13 @@ use futures::{StreamExt, TryStreamExt};
 use granary_auth::{Caller, as_bearer};
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::convert::status_of;
+use granary_sql::cancellation::Cancellation;
 use prost::Message;
 use tonic::metadata::{MetadataMap, MetadataValue};
 use tonic::{Code, Request, Response, Status, Streaming};
 
 use super::response_sender::ResponseSender;
 use super::{GuardedQueryService, Inner, Method, Outcome, QueryFuture, QueryService, ResponseStream};
-use crate::sql::Cancellation;
 use command::{Command, PreparedStatement};
 use ipc::{Columns, StreamAssembler};
 

@@ -14,6 +14,8 @@ use granary_auth::{Action, Caller};
 use granary_offline_store::{Mentions, RunLog};
 use granary_runtime::Runtime;
 use granary_shard_client::ReplicaClient;
+use granary_sql::cancellation::Cancellation;
+use granary_sql::refusals::local_times::InputZone;
 use granary_statistics::ProfileOptions;
 use granary_types::{ApiError, FeatureGroup, FeatureGroupId, StreamId};
 use granary_views::{Source, SourceTable};
@@ -21,12 +23,12 @@ use granary_views::{Source, SourceTable};
 use super::Inner;
 use super::table_history::TableHistory;
 use super::training_sets::saved::reads_group;
+use crate::Error;
 use crate::joins::{JoinPlan, JoinedGroup, PointInTimeJoinExec, SeenFiles, ViewTable};
 use crate::spool::{Spool, SpooledRows, TemporaryFile};
+use crate::sql::Session;
 use crate::sql::scheduled_runs::{RunQueries, run_log, stored_rows};
-use crate::sql::tables::open_tables::Scannable;
-use crate::sql::{Cancellation, Session};
-use crate::{Error, InputZone};
+use crate::tables::open_tables::Scannable;
 
 /// A handle of a query service for jobs. Its calls take no permit, have no deadline, and check no permission unless they
 /// take a caller. All of them return the errors of the object store and of the nodes. Cheap to clone.

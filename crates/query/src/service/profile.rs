@@ -7,12 +7,12 @@ use futures::future::BoxFuture;
 use granary_auth::{Action, Caller, Resource};
 use granary_proto::internal::{Timeline, TrainingSample};
 use granary_proto::v1::{Distribution, FeatureGroupProfile, FeatureProfile, ProfileRequest, SavedTrainingSet};
+use granary_sql::cancellation::Cancellation;
 use granary_statistics::{ProfileOptions, StatisticsStore};
 use granary_types::{ApiError, FeatureGroup, FeatureGroupId, FeatureOrdinal};
 
 use super::{Inner, QueryService};
 use crate::Error;
-use crate::sql::Cancellation;
 
 /// The number of values that a point of a timeline has for each feature.
 const TIMELINE_VALUES: usize = 4;

@@ -7,11 +7,11 @@ use bytes::Bytes;
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::v1::ArrowBatch;
 use granary_runtime::trace;
+use granary_sql::limits::values::sizes::total_bytes;
 use tokio::sync::mpsc;
 use tonic::Status;
 
 use crate::Error;
-use crate::sql::value_limits::sizes::total_bytes;
 
 /// An item of the response stream.
 type ResponseItem = Result<ArrowBatch, Status>;

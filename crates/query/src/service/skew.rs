@@ -17,12 +17,12 @@ use futures::future::BoxFuture;
 use granary_auth::{Action, Caller, Resource};
 use granary_catalog::{CatalogView, ServiceVersion};
 use granary_proto::v1::{MeasureSkewRequest, Skew, SkewReport};
+use granary_sql::cancellation::Cancellation;
 use granary_statistics::StatisticsStore;
 use granary_types::serving_log::LOG_DELAY_MAX;
 use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId};
 
 use super::{Inner, QueryService};
-use crate::sql::Cancellation;
 use crate::{Error, authorize_files, may_read_files};
 
 /// The name of the call in metrics and traces.

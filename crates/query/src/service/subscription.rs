@@ -28,6 +28,7 @@ use granary_proto::v1::subscribe_request::Start;
 use granary_proto::v1::{Changes, PrincipalUsage, SubscribeRequest};
 use granary_quotas::GroupUse;
 use granary_runtime::TaskKind;
+use granary_sql::cancellation::Cancellation;
 use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId, SchemaVersion, StreamId};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
@@ -40,7 +41,6 @@ use super::response_sender::Pieces;
 use super::{Inner, Outcome, QueryContext, QueryFuture, ResponseStream, response_queue};
 use crate::Error;
 use crate::permits::Holder;
-use crate::sql::Cancellation;
 
 /// The name of the call in metrics and traces.
 pub(super) const METHOD: &str = "subscribe";

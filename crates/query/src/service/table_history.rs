@@ -19,7 +19,7 @@ use granary_types::{FeatureGroup, FeatureType, WriteStamp};
 
 use crate::Error;
 use crate::joins::arrivals::effective_stamps;
-use crate::sql::tables::valid_rows::{is_restore, without_reverts};
+use crate::tables::valid_rows::{is_restore, without_reverts};
 
 /// The column that says whether a request selects an event.
 pub const SELECTED: &str = "granary_selected";

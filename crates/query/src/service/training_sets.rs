@@ -16,6 +16,7 @@ use granary_proto::v1::{
     PointInTimeJoinRequest, SaveOptions, SavedTrainingSet, ServiceStatement, TrainingSetOptions, TrainingSetRequest,
 };
 use granary_runtime::trace;
+use granary_sql::cancellation::Cancellation;
 use granary_types::ApiError;
 use tonic::Streaming;
 
@@ -27,7 +28,7 @@ use crate::joins::{
     note_uses, statement_of,
 };
 use crate::spool::{Spool, SpooledRows, decode, next_message};
-use crate::sql::{Cancellation, Session};
+use crate::sql::Session;
 
 /// A join whose feature groups were found, and may be read.
 pub(super) struct PreparedJoin {

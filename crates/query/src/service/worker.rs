@@ -9,6 +9,7 @@ use granary_auth::{AccessControl, Caller};
 use granary_catalog::watch::own_cluster;
 use granary_proto::convert::status_of;
 use granary_proto::internal::PartialJoin;
+use granary_sql::cancellation::Cancellation;
 use granary_transport::ClusterCheck;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
@@ -20,7 +21,6 @@ use super::{Inner, Outcome, QueryContext, QueryHandle};
 use crate::Error;
 use crate::joins::{PartialJoinRunner, run_partial, worker};
 use crate::permits::Holder;
-use crate::sql::Cancellation;
 
 const METHOD: &str = "partial_join";
 

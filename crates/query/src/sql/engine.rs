@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
-use datafusion::execution::FunctionRegistry;
 use datafusion::execution::cache::cache_manager::CacheManagerConfig;
 use datafusion::execution::disk_manager::{DiskManagerBuilder, DiskManagerMode};
 use datafusion::execution::memory_pool::{FairSpillPool, MemoryConsumer, MemoryReservation, TrackConsumersPool};
@@ -16,37 +15,32 @@ use granary_catalog::CatalogView;
 use granary_offline_store::Warehouse;
 use granary_runtime::Runtime;
 use granary_runtime::SpillDirectory;
+use granary_sql::cancellation::{Cancellation, planning};
+use granary_sql::limits::values::budget::ValueLimits;
+use granary_sql::parser::limits::PlanningMemory;
+use granary_sql::rules::cancellable_operators::CancellationRule;
+use granary_sql::workarounds::function_aliases;
+use granary_sql::{CATALOG, state};
 use prometheus::IntGauge;
 use tokio::sync::watch;
 
-use super::cancellable_planning;
-use super::cancellation::{Cancellation, CancellationRule};
+use super::event_time_order::OrderEventTimes;
 use super::footer_cache::FooterCache;
-use super::functions::arithmetic::ArithmeticPlanner;
-use super::limits::PlanningMemory;
-use super::memory_pool::MeasuredPool;
-use super::relation_planner::CheckedRelations;
-use super::rewrite::event_time_order::OrderEventTimes;
-use super::scan_conditions::DistinctScanConditions;
-use super::schema_limits::{self, CheckedLiterals};
 use super::session::{Session, SqlExtension};
-use super::tables::catalog::GroupCatalog;
-use super::tables::open_tables::{OpenTables, QueryTables};
-use super::type_erased::TypeErased;
-use super::value_limits::budget::ValueLimits;
-use super::workarounds::{self, function_aliases};
-use super::{CATALOG, Dialect, SCHEMA};
 use crate::held_bytes::HeldBytes;
 use crate::job_memory::JobMemory;
+use crate::memory_pool::MeasuredPool;
+use crate::tables::WAREHOUSE_URL;
+use crate::tables::catalog::GroupCatalog;
+use crate::tables::open_tables::{OpenTables, QueryTables};
 use crate::temp_files::{TempFile, TempFiles};
 use crate::trim_watermarks::TrimWatermarks;
-use crate::trino::{self, ArrayPlanner, TrinoCatalog, TrinoQuery};
+use crate::trino::{self, TrinoCatalog, TrinoQuery};
+use crate::type_erased::TypeErased;
 use crate::{Error, GroupAccess, Settings};
 
 /// The name of SageMaker's data catalog, which the AWS SDKs write in queries.
 const AWS_CATALOG: &str = "AwsDataCatalog";
-/// The URL of the warehouse's object store in query plans.
-pub(crate) const WAREHOUSE_URL: &str = "warehouse://granary/";
 /// As many batches of wide rows must fit into a partition's part of the memory.
 const BATCHES_PER_PARTITION: usize = 64;
 /// How many spilled files a sort merges at a time. Each needs four batches, so this takes a quarter of a partition's part.
@@ -98,8 +92,8 @@ impl Engine {
             .with_runtime_env(Arc::clone(&environment))
             .with_query_planner(extension.query_planner());
         let value_limits = ValueLimits::of_queries(settings.memory_bytes_max, settings.partitions);
-        let template = template(settings, builder, &value_limits)?;
-        let trino_template = trino::template(&template);
+        let template = state::native(builder, config(settings), &value_limits)?;
+        let trino_template = state::trino(&template, &value_limits);
         let tables = Arc::new(OpenTables::new(warehouse, watermarks, settings.tables_open_max));
         let [template, trino_template] = [template, trino_template].map(|state| TypeErased::new(Arc::new(state)));
         Ok(Self {
@@ -162,7 +156,7 @@ impl Engine {
         let mut rules = template.analyzer().rules.clone();
         rules.insert(0, Arc::new(OrderEventTimes::new(access.visible())));
         let builder = SessionStateBuilder::new_from_existing(template.clone());
-        let mut state = cancellable_planning::with_rules(builder, template, rules, &cancellation)
+        let mut state = planning::with_rules(builder, template, rules, &cancellation)
             .with_catalog_list(Arc::new(datafusion::catalog::MemoryCatalogProviderList::new()))
             .with_physical_optimizer_rule(Arc::new(CancellationRule::new(
                 cancellation,
@@ -234,33 +228,7 @@ fn environment(temp_files: TempFiles, memory: MeasuredPool) -> Result<Arc<Runtim
 
 /// The functions and rules of queries, for scalar expressions outside of a query.
 pub(crate) fn expression_state(limits: &ValueLimits) -> Result<SessionState, Error> {
-    template(&Settings::default(), SessionStateBuilder::new(), limits)
-}
-
-fn template(settings: &Settings, builder: SessionStateBuilder, limits: &ValueLimits) -> Result<SessionState, Error> {
-    let builder = builder
-        .with_expr_planners(vec![
-            Arc::new(ArrayPlanner(Dialect::Native)),
-            Arc::new(ArithmeticPlanner::new(Dialect::Native)),
-            Arc::new(CheckedLiterals),
-        ])
-        .with_default_features()
-        .with_config(config(settings))
-        .with_physical_optimizer_rule(Arc::new(DistinctScanConditions));
-    let mut template = workarounds::build_state(builder, limits)?;
-    // Adds Trino's functions that DataFusion lacks. Three are replaced: DataFusion's `sqrt` fails for negative numbers,
-    // its `element_at` takes no arrays, and its `to_unixtime` drops the fraction of a second.
-    for function in trino::all_functions() {
-        if matches!(function.name(), "sqrt" | "element_at" | "to_unixtime")
-            || !template.scalar_functions().contains_key(function.name())
-        {
-            template.register_udf(function)?;
-        }
-    }
-    schema_limits::register(&mut template)?;
-    template.register_relation_planner(Arc::new(CheckedRelations))?;
-    template.register_higher_order_function(trino::try_function())?;
-    Ok(template)
+    Ok(state::native(SessionStateBuilder::new(), config(&Settings::default()), limits)?)
 }
 
 /// The rows of a batch. Operators need several batches at a time to merge what they spilled, and fail if these do not fit
@@ -271,16 +239,5 @@ fn batch_rows(settings: &Settings) -> usize {
 }
 
 fn config(settings: &Settings) -> SessionConfig {
-    let mut config = SessionConfig::new()
-        .with_target_partitions(settings.partitions.max(1))
-        .with_batch_size(batch_rows(settings))
-        .with_default_catalog_and_schema(CATALOG, SCHEMA)
-        .with_create_default_catalog_and_schema(false);
-    let options = config.options_mut();
-    options.execution.parquet.pushdown_filters = true;
-    // Not all Arrow IPC clients support string views.
-    options.execution.parquet.schema_force_view_types = false;
-    options.sql_parser.map_string_types_to_utf8view = false;
-    options.optimizer.expand_views_at_output = true;
-    config
+    SessionConfig::new().with_target_partitions(settings.partitions.max(1)).with_batch_size(batch_rows(settings))
 }

@@ -20,18 +20,19 @@ use datafusion::sql::parser::Statement;
 use datafusion::sql::sqlparser::ast::{self, TableFactor, Value};
 use futures::FutureExt;
 use granary_offline_store::arrow_schema;
+use granary_sql::functions::is_changing;
+use granary_sql::limits::values::budget::ValueLimits;
+use granary_sql::refusals::with_names;
+use granary_sql::syntax::ast::{call, number, text};
+use granary_sql::syntax::visitor::{Rewriter, rewrite_statement};
+use granary_sql::{CATALOG, SCHEMA, native, workarounds};
 use granary_types::computed::without_version;
 use granary_types::{ApiError, FeatureGroup, FeatureGroupId, FeatureOrdinal, FeatureType};
 
-use super::rewrite::ast::{call, number, text};
-use super::rewrite::visitor::{Rewriter, rewrite_statement};
-use super::rewrite::with_names;
-use super::tables::event_table::{EventSource, EventTable, Reading, SECOND};
-use super::tables::table_name::{Content, TableName};
-use super::value_limits::budget::ValueLimits;
-use super::{CATALOG, SCHEMA, expression_state, statements, workarounds};
+use super::expression_state;
 use crate::Error;
-use crate::sql::functions::is_changing;
+use crate::tables::event_table::{EventSource, EventTable, Reading, SECOND};
+use crate::tables::table_name::{Content, TableName};
 
 /// The longest query, which every process keeps with the catalog.
 const QUERY_BYTES_MAX: usize = 64 << 10;
@@ -188,7 +189,7 @@ pub(super) fn plan_run(
     state.catalog_list().register_catalog(CATALOG.to_owned(), Arc::new(catalog));
     workarounds::repair_statement(&mut statement)?;
     with_names::check(&mut statement)?;
-    let plan = statements::plan(state, statement, &[]).now_or_never().expect("all tables are open")?;
+    let plan = native::plan(state, statement, &[]).now_or_never().expect("all tables are open")?;
     Ok(RunPlan { plan, tables })
 }
 
@@ -214,7 +215,7 @@ fn parse(state: &SessionState, sql: &str, period: [i64; 2]) -> Result<(Statement
         return Err(plan_datafusion_err!("the query of a view has at most {QUERY_BYTES_MAX} bytes").into());
     }
     let (mut statement, mut parameters) =
-        (statements::parse(sql)?, Parameters { state, period, tables: HashSet::new(), result: Ok(()) });
+        (native::parse(sql)?, Parameters { state, period, tables: HashSet::new(), result: Ok(()) });
     if !matches!(&statement, Statement::Statement(it) if matches!(**it, ast::Statement::Query(_))) {
         return Err(plan_datafusion_err!("expected a query, such as SELECT").into());
     }

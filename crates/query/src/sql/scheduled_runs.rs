@@ -13,15 +13,15 @@ use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use granary_offline_store::RunLog;
+use granary_sql::limits::values::long_calls;
 use granary_types::schedule::ScheduledView;
 use granary_types::{ApiError, EventTime, FeatureGroup};
 
 use super::Session;
 use super::scheduled_query::{Input, RunPlan, Scan, plan_run, scans};
-use super::tables::event_table::{EventTable, Reading, SECOND};
-use super::type_erased::TypeErased;
-use super::value_limits::long_calls;
 use crate::Error;
+use crate::tables::event_table::{EventTable, Reading, SECOND};
+use crate::type_erased::TypeErased;
 
 type Batches = BoxStream<'static, Result<RecordBatch, Error>>;
 

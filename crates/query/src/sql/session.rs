@@ -2,6 +2,8 @@
 //!
 //! Only queries are allowed. Statements that create, change, copy or set anything are refused.
 
+mod views;
+
 use std::fmt::Debug;
 use std::sync::Arc;
 
@@ -25,15 +27,17 @@ use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use granary_auth::{Action, Resource};
 use granary_offline_store::{AsOf, OfflineTable};
+use granary_sql::limits::values::long_calls;
+use granary_sql::parser::limits::PlanningMemory;
+use granary_sql::refusals::local_times::{self, InputZone};
+use granary_sql::refusals::with_names;
+use granary_sql::rewrite::nan_texts;
+use granary_sql::{CATALOG, SCHEMA, native, workarounds};
 use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId, suggest};
 
-use super::limits::PlanningMemory;
-use super::local_times::{self, InputZone};
-use super::rewrite::{self, nan_texts, time_travel, with_names};
-use super::tables::open_tables::{QueryTables, Scannable};
-use super::tables::table_name::TableName;
-use super::value_limits::long_calls;
-use super::{CATALOG, SCHEMA, statements, workarounds};
+use crate::tables::open_tables::{QueryTables, Scannable};
+use crate::tables::table_name::TableName;
+use crate::tables::time_travel;
 use crate::temp_files::{TempFile, TempFiles};
 use crate::{Error, GroupAccess};
 
@@ -141,24 +145,23 @@ impl Session {
 
     async fn plan(&self, sql: &str) -> Result<DataFrame, Error> {
         let _memory = self.planning.reserve(sql, &self.context.runtime_env().memory_pool)?;
-        let mut statement = statements::parse(sql)?;
+        let mut statement = native::parse(sql)?;
         self.tables.uses.lock().add_statement(&mut statement);
         self.tables.prepare_for(sql);
         let mut state = self.context.state();
         time_travel::resolve(&state, &mut statement)?;
-        let views = rewrite::views::expand(self.access().visible(), &mut statement)?;
+        let views = views::expand(self.access().visible(), &mut statement)?;
         workarounds::repair_statement(&mut statement)?;
         with_names::check(&mut statement)?;
         let added_columns = self.extension.prepare(self, &mut state, &mut statement).await?;
-        let plan = statements::plan(&state, statement, &added_columns)
-            .await
-            .map_err(|error| self.with_existing_tables(error))?;
+        let plan =
+            native::plan(&state, statement, &added_columns).await.map_err(|error| self.with_existing_tables(error))?;
         self.tables.check_plan(&plan)?;
         let now = state.execution_props().query_execution_start_time;
         let now_ns = now.and_then(|now| now.timestamp_nanos_opt()).expect("a session's state has its start time");
         for view in &views {
             self.tables.uses.lock().add_table(view, false);
-            Box::pin(rewrite::views::check_history(self, view, now_ns)).await?;
+            Box::pin(views::check_history(self, view, now_ns)).await?;
         }
         Ok(self.context.execute_logical_plan(plan).await?)
     }

@@ -12,18 +12,19 @@ use futures::future::BoxFuture;
 use granary_auth::Action;
 use granary_catalog::CatalogView;
 use granary_offline_store::arrow_schema;
+use granary_sql::functions::dates::timestamp;
+use granary_sql::hidden_columns::is_hidden;
+use granary_sql::type_names::type_name;
 use granary_types::feature_group::RESERVED_FEATURE_PREFIX;
 use granary_types::{ErrorKind, FeatureGroup};
 use tokio::sync::Mutex as AsyncMutex;
 
-use super::functions::dates::timestamp;
 use super::{CATALOG, UserTables, user_tables};
-use crate::sql::tables::file_columns::is_hidden;
-use crate::sql::tables::information_schema::{INFORMATION_SCHEMA, InformationSchema, ListTables};
-use crate::sql::tables::open_tables::QueryTables;
-use crate::sql::tables::table_name::TableName;
-use crate::sql::type_erased::TypeErased;
-use crate::{ListedTable, type_name};
+use crate::ListedTable;
+use crate::tables::information_schema::{INFORMATION_SCHEMA, InformationSchema, ListTables};
+use crate::tables::open_tables::QueryTables;
+use crate::tables::table_name::TableName;
+use crate::type_erased::TypeErased;
 
 /// The catalog of one query.
 #[derive(Debug)]

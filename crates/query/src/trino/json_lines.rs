@@ -5,9 +5,8 @@ use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, ListBuilder, StringBuilder};
 use datafusion::common::{Result, exec_datafusion_err};
+use granary_sql::functions::json_path::unquoted;
 use serde_json::value::RawValue;
-
-use super::functions::json_path::unquoted;
 
 /// For each line, a list with the text of each of the columns `names`, which are in lower case.
 ///

@@ -12,8 +12,7 @@ use datafusion::physical_expr::expressions::Column;
 use datafusion::physical_expr_adapter::{
     DefaultPhysicalExprAdapterFactory, PhysicalExprAdapter, PhysicalExprAdapterFactory,
 };
-
-use crate::type_name;
+use granary_sql::type_names::type_name;
 
 /// Makes a [`ColumnsOfFile`] for each file.
 #[derive(Debug)]

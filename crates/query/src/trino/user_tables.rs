@@ -16,16 +16,16 @@ use datafusion::functions_nested::expr_fn::{array_element, string_to_array};
 use datafusion::logical_expr::{Expr, cast, ident, lit, when};
 use datafusion::object_store::ObjectMeta;
 use datafusion::prelude::SessionContext;
+use granary_sql::functions::csv_fields::CSV_FIELD;
+use granary_sql::functions::dates::TIMESTAMP_LITERAL;
+use granary_sql::plans::computed_column::derive;
+use granary_sql::workarounds::file_statistics::parquet_format;
 use url::Url;
 
 use super::file_list::FileList;
-use super::functions::csv_fields::CSV_FIELD;
-use super::functions::dates::TIMESTAMP_LITERAL;
 use super::json_lines;
 use crate::ListedTable;
-use crate::sql::WAREHOUSE_URL;
-use crate::sql::tables::computed_column::derive;
-use crate::sql::workarounds::file_statistics::parquet_format;
+use crate::tables::WAREHOUSE_URL;
 
 /// The only column of a file whose lines Granary splits itself, and the list of a line's fields.
 const LINE: &str = "granary_line";

@@ -1,4 +1,4 @@
-//! Runs the `sqllogictest` files in `tests/sql` and in `src/sql/workarounds`.
+//! Runs the `sqllogictest` files in `tests/sql` and in `crates/sql/src/workarounds`.
 //!
 //! Each query runs in both dialects, unless it has `onlyif native` or `onlyif trino`. A query with `onlyif bare` runs on
 //! DataFusion and delta-rs without Granary's workarounds. The tables are:
@@ -29,7 +29,7 @@ use sqllogictest::{AsyncDB, Condition, DBOutput, DefaultColumnType, Record, Runn
 use crate::fixture::{Fixture, batches, put};
 
 const DATABASE: &str = "sagemaker_featurestore";
-const WORKAROUNDS: &str = "src/sql/workarounds";
+const WORKAROUNDS: &str = "../sql/src/workarounds";
 /// Granary switches this on.
 const PUSHDOWN: &str = "datafusion.execution.parquet.pushdown_filters";
 const EXTERNAL: &str = "external";

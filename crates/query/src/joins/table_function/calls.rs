@@ -8,11 +8,11 @@ use datafusion::sql::sqlparser::ast::{
 };
 use granary_proto::v1::joined_feature_group::AsOf;
 use granary_proto::v1::{JoinedFeatureGroup, TrainingSetOptions};
+use granary_sql::rewrite::constants::{evaluate, micros_of, unsigned_of};
+use granary_sql::syntax::ast::{argument, folded, number, parse_query};
+use granary_sql::syntax::visitor::{Rewriter, rewrite_statement};
 
 use super::NAME;
-use crate::sql::rewrite::ast::{argument, folded, number, parse_query};
-use crate::sql::rewrite::constants::{evaluate, micros_of, unsigned_of};
-use crate::sql::rewrite::visitor::{Rewriter, rewrite_statement};
 
 const USAGE: &str = "write point_in_time_join(table or (query), 'cut-off column', feature_group('name'), ...)";
 const GROUP: &str = "feature_group";

@@ -15,9 +15,9 @@ use arrow_flight::sql::{
 use granary_auth::{Action, Caller};
 use granary_catalog::CatalogView;
 use granary_offline_store::arrow_schema;
+use granary_sql::{CATALOG, SCHEMA};
 use granary_types::ApiError;
 
-use crate::sql::{CATALOG, SCHEMA};
 use crate::{Error, GroupAccess};
 
 const TABLE_TYPE: &str = "TABLE";

@@ -10,10 +10,9 @@ use arrow::datatypes::{DataType, Field, Schema};
 use arrow::util::display::array_value_to_string;
 use datafusion::sql::sqlparser::dialect::GenericDialect;
 use datafusion::sql::sqlparser::tokenizer::{Location, Token, Tokenizer};
+use granary_sql::parser::limits::{SQL_BYTES_MAX, count_tokens};
+use granary_sql::type_names::type_name;
 use granary_types::Error;
-
-use crate::sql::limits::{SQL_BYTES_MAX, count_tokens};
-use crate::type_name;
 
 /// The most parameters of a statement.
 const PARAMETERS_MAX: usize = 1_000;

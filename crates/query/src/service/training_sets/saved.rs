@@ -18,6 +18,7 @@ use granary_proto::v1::{
     JoinedFeatureGroup, ListTrainingSetsResponse, PinTrainingSetRequest, SaveOptions, SavedTrainingSet,
     TrainingSetOptions,
 };
+use granary_sql::cancellation::Cancellation;
 use granary_statistics::StatisticsStore;
 use granary_types::names::{check_path_name, other_case_exists};
 use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId, FeatureGroupStatus};
@@ -30,7 +31,7 @@ use crate::Error;
 use crate::joins::JoinPlan;
 use crate::service::{Inner, QueryFuture, ResponseSender};
 use crate::spool::SpooledRows;
-use crate::sql::{Cancellation, Session};
+use crate::sql::Session;
 
 const DIRECTORY: &str = "training-sets";
 /// The most saved sets.

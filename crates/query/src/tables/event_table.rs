@@ -1,0 +1,242 @@
+//! The tables `events(group)` and `latest(group)`: each event with its last write, or each record with its newest event.
+//!
+//! A scan takes a lower bound of the event time from the query. That is right for both tables, because an older row never
+//! replaces a newer row. Any other condition applies only after the winning rows are chosen.
+
+use std::ops::Range;
+use std::sync::Arc;
+
+use arrow::array::{ArrayRef, AsArray, BooleanArray};
+use arrow::datatypes::{DataType, Int64Type, Schema, SchemaRef};
+use datafusion::catalog::{Session, TableProvider};
+use datafusion::common::{ScalarValue, exec_err};
+use datafusion::datasource::provider_as_source;
+use datafusion::error::Result;
+use datafusion::functions_window::expr_fn::{rank, row_number};
+use datafusion::logical_expr::{
+    BinaryExpr, Expr, ExprFunctionExt, LogicalPlan, LogicalPlanBuilder, Operator, TableProviderFilterPushDown,
+    TableType, cast, ident, lit, not,
+};
+use datafusion::physical_plan::ExecutionPlan;
+use futures::future::BoxFuture;
+use granary_offline_store::{
+    EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, OPERATION, Operation, RemovedHistory, WRITE_STAMP,
+};
+use granary_sql::plans::computed_column::derive;
+use granary_types::schedule::PERIOD_END;
+use granary_types::{FeatureGroup, FeatureOrdinal, FeatureType};
+use tokio::sync::Mutex;
+
+use super::rewritten_events::{RewrittenEvents, is_among};
+use crate::type_erased::scan_by_plan_scan;
+
+/// Microseconds.
+pub(crate) const SECOND: i64 = 1_000_000;
+/// The column with the result of a window function.
+const RANK: &str = "granary_rank";
+
+/// One version of a group's table.
+#[derive(Debug)]
+pub(crate) struct EventSource {
+    pub(crate) group: Arc<FeatureGroup>,
+    /// Without reverted events.
+    rows: Arc<dyn TableProvider>,
+    /// Imported rows of one event can have the same write stamp.
+    pub(super) has_imports: bool,
+    pub(crate) removed: Option<RemovedHistory>,
+    rewritten: Mutex<RewrittenEvents>,
+}
+
+/// Which rows a table has.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Reading {
+    Events,
+    /// Also the rows of nulls that a scheduled view has for the keys which have left its result.
+    EventsWithRemovedKeys,
+    /// The records that exist at the end of the period.
+    Latest,
+}
+
+/// Some features of the events in a period, with [`EVENT_TIME`].
+#[derive(Debug)]
+pub(crate) struct EventTable {
+    pub(crate) source: Arc<EventSource>,
+    pub(crate) reading: Reading,
+    /// In microseconds. It may start at `i64::MIN`.
+    period: Range<i64>,
+    schema: SchemaRef,
+}
+
+impl EventSource {
+    pub(crate) fn new(group: Arc<FeatureGroup>, rows: Arc<dyn TableProvider>) -> Self {
+        Self { group, rows, has_imports: false, removed: None, rewritten: Mutex::default() }
+    }
+
+    /// The rows of a period, with the markers of expiries.
+    fn rows_in(&self, period: &Range<i64>) -> Result<LogicalPlanBuilder> {
+        let from = (period.start > i64::MIN).then(|| ident(EVENT_TIME).gt_eq(time(period.start)));
+        let is_in = from.into_iter().fold(ident(EVENT_TIME).lt(time(period.end)), Expr::and);
+        LogicalPlanBuilder::scan("events", provider_as_source(Arc::clone(&self.rows)), None)?.filter(is_in)
+    }
+
+    /// The last write among the rows with equal `keys`, with at least these `columns`.
+    fn winners(&self, rows: LogicalPlanBuilder, keys: &[&str], columns: &[&str]) -> Result<LogicalPlanBuilder> {
+        let order = [EVENT_TIME, EVENT_NANOS, WRITE_STAMP, IS_DELETED].into_iter().filter(|name| !keys.contains(name));
+        let order: Vec<_> = order.map(|name| ident(name).sort(false, false)).collect();
+        let by_key = |function: Expr| function.partition_by(keys.iter().copied().map(ident).collect());
+        let place = by_key(if self.has_imports { rank() } else { row_number() }).order_by(order).build()?;
+        let is_write = ident(OPERATION).eq(lit(Operation::Expire.as_str())).is_not_true();
+        let winners = rows.filter(is_write)?.window([place.alias(RANK)])?.filter(ident(RANK).eq(lit(1_u64)))?;
+        if !self.has_imports {
+            return Ok(winners);
+        }
+        let (mut names, group) =
+            ([keys, columns, &[IS_DELETED, EXPIRES_AT, EVENT_NANOS]].concat(), self.group.name.clone());
+        names.sort_unstable();
+        names.dedup();
+        let is_single = derive(
+            "granary_is_single",
+            cast(ident(RANK), DataType::Int64),
+            DataType::Int64,
+            DataType::Boolean,
+            move |places| {
+                if places.as_primitive::<Int64Type>().values().iter().any(|place| *place > 1) {
+                    return exec_err!(
+                        "imported rows of one event of {group:?} differ and have no order: put the right values"
+                    );
+                }
+                Ok(Arc::new(BooleanArray::from(vec![true; places.len()])) as ArrayRef)
+            },
+        );
+        winners
+            .project(names.into_iter().map(ident))?
+            .distinct()?
+            .window([by_key(row_number()).build()?.alias(RANK)])?
+            .filter(is_single.unalias())
+    }
+}
+
+impl EventTable {
+    /// Without `features`, the table has all features that the source shows.
+    pub(crate) fn new(
+        source: Arc<EventSource>,
+        reading: Reading,
+        period: Range<i64>,
+        features: Option<&[FeatureOrdinal]>,
+    ) -> Result<Self> {
+        let (all, wanted) = (source.rows.schema(), source.group.schema.features().iter());
+        let wanted = wanted
+            .filter(|it| features.map_or(all.index_of(&it.name).is_ok(), |features| features.contains(&it.ordinal)));
+        let fields = wanted
+            .map(|it| it.name.as_str())
+            .chain([EVENT_TIME])
+            .map(|name| Ok(all.field_with_name(name)?.clone().with_nullable(true)));
+        let schema = Arc::new(Schema::new(fields.collect::<Result<Vec<_>>>()?));
+        Ok(Self { source, reading, period, schema })
+    }
+
+    /// The event times that a scan with these conditions reads.
+    pub(crate) fn period_of(&self, filters: &[Expr]) -> Range<i64> {
+        filters.iter().filter_map(|filter| self.lower_bound(filter)).fold(self.period.start, i64::max)..self.period.end
+    }
+
+    /// The first event time for which a condition holds, if it holds for exactly the times from then on.
+    fn lower_bound(&self, filter: &Expr) -> Option<i64> {
+        let Expr::BinaryExpr(BinaryExpr { left, op: op @ (Operator::Gt | Operator::GtEq), right }) = filter else {
+            return None;
+        };
+        let (Expr::Column(column), Expr::Literal(ScalarValue::TimestampMicrosecond(Some(micros), _), _)) =
+            (&**left, &**right)
+        else {
+            return None;
+        };
+        let (group, feature) = (&self.source.group, self.source.group.event_time_feature());
+        let delay = match column.name.as_str() {
+            EVENT_TIME => 0,
+            name if name == feature.name && feature.kind == FeatureType::Timestamp => 0,
+            PERIOD_END if self.reading != Reading::EventsWithRemovedKeys => group.schedule.as_ref()?.due_at(0) * SECOND,
+            _ => return None,
+        };
+        micros.checked_add(delay + i64::from(*op == Operator::Gt))
+    }
+
+    fn plan_scan<'a>(
+        &'a self,
+        state: &'a dyn Session,
+        projection: Option<&'a Vec<usize>>,
+        filters: &'a [Expr],
+        _: Option<usize>,
+    ) -> BoxFuture<'a, Result<Arc<dyn ExecutionPlan>>> {
+        Box::pin(async move {
+            let indexes = projection.cloned().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
+            let columns: Vec<_> = indexes.into_iter().map(|index| self.schema.field(index).name().as_str()).collect();
+            let plan = match self.reading {
+                Reading::Latest => self.latest(&self.period_of(filters), &columns)?,
+                _ => self.events(state, self.period_of(filters), &columns).await?,
+            };
+            state.create_physical_plan(&plan).await
+        })
+    }
+
+    fn latest(&self, period: &Range<i64>, columns: &[&str]) -> Result<LogicalPlan> {
+        let (source, end) = (&self.source, time(period.end));
+        let newest =
+            source.winners(source.rows_in(period)?, &[&source.group.record_identifier_feature().name], columns)?;
+        let has_expired =
+            ident(EXPIRES_AT).lt(end.clone()).or(ident(EXPIRES_AT).eq(end).and(ident(EVENT_NANOS).eq(lit(0))));
+        self.existing(newest.filter(has_expired.is_not_true())?, columns)
+    }
+
+    async fn events(&self, state: &dyn Session, period: Range<i64>, columns: &[&str]) -> Result<LogicalPlan> {
+        let (source, identifier) = (&self.source, self.source.group.record_identifier_feature().name.as_str());
+        let keys = || [identifier, EVENT_TIME].map(ident);
+        let plan_keys = |part: &Range<i64>| source.rows_in(part)?.project(keys())?.build();
+        let rewritten = source.rewritten.lock().await.search(state, period.clone(), &plan_keys).await?;
+        let sorted =
+            |rows| self.existing(source.winners(rows, &[identifier, EVENT_TIME, EVENT_NANOS], columns)?, columns);
+        let rows = source.rows_in(&period)?;
+        match rewritten {
+            None => sorted(rows),
+            Some(found) if found.is_empty() => self.existing(rows, columns),
+            Some(found) => {
+                let is_rewritten =
+                    is_among(found, source.rows.schema().field_with_name(identifier)?.data_type().clone(), keys());
+                let single = self.existing(rows.clone().filter(not(is_rewritten.clone()))?, columns)?;
+                LogicalPlanBuilder::new(single).union(sorted(rows.filter(is_rewritten)?)?)?.build()
+            }
+        }
+    }
+
+    /// Leaves out deletes, and the keys that have left a scheduled view.
+    fn existing(&self, rows: LogicalPlanBuilder, columns: &[&str]) -> Result<LogicalPlan> {
+        let exists = match self.source.group.schedule {
+            Some(_) if self.reading != Reading::EventsWithRemovedKeys => ident(PERIOD_END).is_not_null(),
+            _ => not(ident(IS_DELETED)),
+        };
+        rows.filter(exists)?.project(columns.iter().copied().map(ident))?.build()
+    }
+}
+
+impl TableProvider for EventTable {
+    fn schema(&self) -> SchemaRef {
+        Arc::clone(&self.schema)
+    }
+
+    fn table_type(&self) -> TableType {
+        TableType::View
+    }
+
+    fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
+        let support = |filter: &&Expr| match self.lower_bound(filter) {
+            Some(_) => TableProviderFilterPushDown::Exact,
+            None => TableProviderFilterPushDown::Unsupported,
+        };
+        Ok(filters.iter().map(support).collect())
+    }
+
+    scan_by_plan_scan!();
+}
+
+fn time(micros: i64) -> Expr {
+    lit(ScalarValue::TimestampMicrosecond(Some(micros), Some("UTC".into())))
+}
