@@ -1,4 +1,4 @@
-//! The gRPC service `granary.v1.Query`, with the limits, deadlines and metrics of all queries.
+//! The query service, with the limits, deadlines and metrics of all queries.
 //!
 //! Each call needs one of a limited number of [`Permits`], and is refused as overloaded if it gets none. Queries run on
 //! their own threads. They are cancelled when their deadline passes, when the client disconnects or stops reading, when
@@ -15,16 +15,8 @@ use granary_auth::{Action, Caller, Resource};
 use granary_catalog::watch::own_cluster;
 use granary_catalog::{CatalogSync, CatalogView};
 use granary_offline_store::Warehouse;
-use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::convert::status_of;
-use granary_proto::v1::query_server::{Query, QueryServer};
-use granary_proto::v1::{
-    Changes, FeatureGroupProfile, FeatureService, GetGroupUsageRequest, GetGroupUsageResponse, GetLineageRequest,
-    Lineage, ListTrainingSetsRequest, ListTrainingSetsResponse, MeasureSkewRequest, OfflineStatusRequest,
-    OfflineStatusResponse, PinTrainingSetRequest, PointInTimeJoinRequest, ProfileRequest, SavedTrainingSet,
-    SetBaselineRequest, SkewReport, SqlRequest, SubscribeRequest, TrainingSetName, TrainingSetRequest,
-    WaitForOfflineRequest, WaitForOfflineResponse,
-};
+use granary_proto::v1::SavedTrainingSet;
 use granary_runtime::trace::{self, Operation, Origin};
 use granary_runtime::{MemoryPressure, Runtime, TaskKind};
 use granary_sql::cancellation::Cancellation;
@@ -35,8 +27,9 @@ use prometheus::IntGauge;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio_stream::StreamExt;
 use tonic::metadata::MetadataMap;
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Response, Status};
 
+use crate::change_logs::ChangeLogs;
 use crate::joins::{JoinEnvironment, JoinFunction};
 use crate::metrics::Metrics;
 use crate::permits::{Holder, Permit, Permits};
@@ -44,26 +37,20 @@ use crate::sql::{Engine, Session};
 use crate::trim_watermarks::TrimWatermarks;
 use crate::trino::{self, TrinoQuery, TrinoRows};
 use crate::{Error, GroupAccess, Settings};
-use offline_status::offline_status;
 use offline_wait::OfflineWaiter;
 use response_sender::{Disconnected, ResponseSender};
-use subscription::ChangeLogs;
 
 mod flight;
 mod guard;
 mod handle;
-mod lineage;
 mod missing_file;
-mod offline_status;
+pub(crate) mod offline_status;
 mod offline_wait;
-mod profile;
-mod response_queue;
-mod response_sender;
-mod skew;
-mod subscription;
+pub(crate) mod profile;
+pub(crate) mod response_queue;
+pub(crate) mod response_sender;
 mod table_history;
 mod training_sets;
-mod usage;
 mod worker;
 
 pub use guard::GuardedQueryService;
@@ -71,46 +58,45 @@ pub use handle::QueryHandle;
 pub use offline_status::describe_deleted;
 pub use profile::StoredProfile;
 pub use response_queue::ResponseStream;
-pub use skew::StoredSkew;
 pub use table_history::{SELECTED, TableHistory};
 
 /// Runs queries over the offline store. It has the permissions of one caller, and only
 /// [`GuardedQueryService::for_caller`] makes it. Cheap to clone.
 #[derive(Debug, Clone)]
 pub struct QueryService {
-    caller: Caller,
-    inner: Arc<Inner>,
+    pub(crate) caller: Caller,
+    pub(crate) inner: Arc<Inner>,
 }
 
 #[derive(Debug)]
-struct Inner {
-    runtime: Runtime,
-    catalog: watch::Receiver<Arc<CatalogView>>,
-    warehouse: Arc<Warehouse>,
+pub(crate) struct Inner {
+    pub(crate) runtime: Runtime,
+    pub(crate) catalog: watch::Receiver<Arc<CatalogView>>,
+    pub(crate) warehouse: Arc<Warehouse>,
     engine: Engine,
-    offline_waiter: OfflineWaiter,
-    watermarks: Arc<TrimWatermarks>,
-    catalog_sync: Arc<CatalogSync>,
-    joins: Arc<JoinEnvironment>,
+    pub(crate) offline_waiter: OfflineWaiter,
+    pub(crate) watermarks: Arc<TrimWatermarks>,
+    pub(crate) catalog_sync: Arc<CatalogSync>,
+    pub(crate) joins: Arc<JoinEnvironment>,
     profiler: Profiler,
-    query_permits: Permits,
+    pub(crate) query_permits: Permits,
     metadata_permits: Permits,
     response_permits: Permits,
-    subscription_permits: Permits,
-    change_logs: Arc<ChangeLogs>,
-    metrics: Metrics,
-    settings: Settings,
+    pub(crate) subscription_permits: Permits,
+    pub(crate) change_logs: Arc<ChangeLogs>,
+    pub(crate) metrics: Metrics,
+    pub(crate) settings: Settings,
 }
 
 /// A call in progress. Dropping it releases the permit and decreases the gauge.
 #[derive(Debug)]
-struct ActiveCall {
+pub(crate) struct ActiveCall {
     gauge: IntGauge,
     _permit: Option<Permit>,
 }
 
 impl ActiveCall {
-    fn new(gauge: &IntGauge, permit: impl Into<Option<Permit>>) -> Self {
+    pub(crate) fn new(gauge: &IntGauge, permit: impl Into<Option<Permit>>) -> Self {
         gauge.inc();
         Self { gauge: gauge.clone(), _permit: permit.into() }
     }
@@ -124,7 +110,7 @@ impl Drop for ActiveCall {
 
 /// The kind of a call, with its name in metrics and traces.
 #[derive(Debug, Clone, Copy)]
-enum Method {
+pub(crate) enum Method {
     /// A call that plans a statement or reads rows. It needs the permission `RunQuery`.
     Query(&'static str),
     /// Any other call. Every authenticated caller can make such calls, so they take no permits from queries.
@@ -139,14 +125,14 @@ impl Method {
 }
 
 /// The context of a query that has a permit.
-struct QueryContext<M> {
-    method: &'static str,
-    caller: Caller,
+pub(crate) struct QueryContext<M> {
+    pub(crate) method: &'static str,
+    pub(crate) caller: Caller,
     /// `None` for a subscription, whose stream has the permit.
-    permit: Option<Permit>,
-    timeout: Duration,
-    cancellation: Cancellation,
-    sender: mpsc::Sender<M>,
+    pub(crate) permit: Option<Permit>,
+    pub(crate) timeout: Duration,
+    pub(crate) cancellation: Cancellation,
+    pub(crate) sender: mpsc::Sender<M>,
 }
 
 /// The limit of open response streams, as a multiple of the limit of queries.
@@ -157,7 +143,7 @@ const CATALOG_SYNC_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How a query ended that did not fail.
 #[derive(Debug)]
-enum Outcome {
+pub(crate) enum Outcome {
     Completed,
     Disconnected,
 }
@@ -224,11 +210,6 @@ impl GuardedQueryService {
         let inner = Arc::new(inner);
         Ok((Self::guarding(Arc::clone(&inner)), QueryHandle(inner)))
     }
-
-    /// The gRPC server. It accepts requests of up to [`MESSAGE_LEN_MAX`] bytes.
-    pub fn server(service: Arc<Self>) -> QueryServer<Self> {
-        QueryServer::from_arc(service).max_decoding_message_size(MESSAGE_LEN_MAX)
-    }
 }
 
 impl QueryService {
@@ -289,7 +270,12 @@ impl QueryService {
 
 impl Inner {
     /// Finds a group with all features that it has now, on which the caller may take `action`.
-    async fn current_group(&self, caller: &Caller, action: Action, name: &str) -> Result<Arc<FeatureGroup>, Error> {
+    pub(crate) async fn current_group(
+        &self,
+        caller: &Caller,
+        action: Action,
+        name: &str,
+    ) -> Result<Arc<FeatureGroup>, Error> {
         self.catalog_sync.run(self.settings.node_call_timeout).await?;
         let catalog = Arc::clone(&self.catalog.borrow());
         let Some(group) = catalog.group(name) else {
@@ -300,7 +286,7 @@ impl Inner {
         Ok(Arc::clone(group))
     }
 
-    async fn wait_until_flushed(&self, group: FeatureGroupId) -> Result<(), granary_types::Error> {
+    pub(crate) async fn wait_until_flushed(&self, group: FeatureGroupId) -> Result<(), granary_types::Error> {
         let waited = self.offline_waiter.wait_for(group).await?;
         let message = || {
             format!("the offline store is behind, see `granary status`: events_of_all_groups={}", waited.pending_events)
@@ -308,14 +294,14 @@ impl Inner {
         if waited.caught_up { Ok(()) } else { Err(granary_types::Error::new(ErrorKind::Unavailable, message())) }
     }
 
-    fn check_cluster(&self) -> Result<(), granary_types::Error> {
+    pub(crate) fn check_cluster(&self) -> Result<(), granary_types::Error> {
         self.catalog.borrow().check_cluster()?;
         self.catalog.borrow().check_restored()?;
         self.warehouse.owner().map(drop).map_err(|error| granary_types::Error::new(error.kind(), error.to_string()))
     }
 
     /// Checks that the caller may make a call now, and takes a permit for the call.
-    fn admit(&self, method: Method, caller: &Caller) -> Result<Permit, Status> {
+    pub(crate) fn admit(&self, method: Method, caller: &Caller) -> Result<Permit, Status> {
         self.check_cluster().map_err(|error| status_of(&error))?;
         let permits = match method {
             Method::Query(_) => {
@@ -336,7 +322,12 @@ impl Inner {
     }
 
     /// Takes a permit unless the process is short of memory, and counts a refusal.
-    fn take_permit(&self, method: &str, permits: &Permits, holder: Holder) -> Result<Permit, granary_types::Error> {
+    pub(crate) fn take_permit(
+        &self,
+        method: &str,
+        permits: &Permits,
+        holder: Holder,
+    ) -> Result<Permit, granary_types::Error> {
         let permit = if self.settings.memory.pressure() == MemoryPressure::Critical {
             Err(granary_types::Error::new(ErrorKind::Overloaded, "the query service is short of memory"))
         } else {
@@ -349,7 +340,7 @@ impl Inner {
     ///
     /// `query` receives the sending side of the stream. A query that is cancelled ends when it next waits for something
     /// or produces a batch ([`Cancellation`]), and keeps its permit until then.
-    fn start(
+    pub(crate) fn start(
         self: &Arc<Self>,
         method: Method,
         metadata: &MetadataMap,
@@ -375,7 +366,7 @@ impl Inner {
     }
 
     /// Runs a call with one response under the limits of a query.
-    async fn call<T: Send + 'static>(
+    pub(crate) async fn call<T: Send + 'static>(
         self: &Arc<Self>,
         method: Method,
         metadata: &MetadataMap,
@@ -401,7 +392,7 @@ impl Inner {
     }
 
     /// The runtime for queries, or the service's own if the settings have none.
-    fn query_runtime(&self) -> Runtime {
+    pub(crate) fn query_runtime(&self) -> Runtime {
         self.settings
             .tokio_runtime
             .clone()
@@ -410,7 +401,7 @@ impl Inner {
 
     /// Runs a query on the runtime for queries, and a second task on the service's own that cancels it if necessary. If
     /// the query fails, `to_item` converts the error to the last item of the stream.
-    fn spawn_query<M: Send + 'static>(
+    pub(crate) fn spawn_query<M: Send + 'static>(
         self: &Arc<Self>,
         context: QueryContext<M>,
         query: QueryFuture,
@@ -509,17 +500,17 @@ impl Inner {
 
     /// Brings the catalog up to date after a query has failed with this version of it: a table or a column may have
     /// been created a moment ago. Returns whether there is a newer version.
-    async fn update_catalog(&self, version: u64) -> bool {
+    pub(crate) async fn update_catalog(&self, version: u64) -> bool {
         let synced = self.catalog_sync.run(self.settings.node_call_timeout.min(CATALOG_SYNC_TIMEOUT)).await;
         synced.is_ok() && self.catalog.borrow().version > version
     }
 
-    fn session(&self, caller: &Caller, cancellation: Cancellation) -> Result<Session, Error> {
+    pub(crate) fn session(&self, caller: &Caller, cancellation: Cancellation) -> Result<Session, Error> {
         let catalog = Arc::clone(&self.catalog.borrow());
         Ok(self.engine.session(GroupAccess::new(caller, catalog)?, cancellation))
     }
 
-    fn sql(
+    pub(crate) fn sql(
         self: Arc<Self>,
         caller: Caller,
         sql: String,
@@ -561,165 +552,7 @@ impl Inner {
 
 /// A running query. It is boxed by the function that creates it, because the compiler would otherwise prove for each
 /// caller again that DataFusion's plans are `Send`, which takes long.
-type QueryFuture = BoxFuture<'static, Result<Outcome, Error>>;
-
-#[tonic::async_trait]
-impl Query for GuardedQueryService {
-    type SqlStream = ResponseStream;
-    type PointInTimeJoinStream = ResponseStream;
-    type TrainingSetStream = ResponseStream;
-    type RebuildTrainingSetStream = ResponseStream;
-    type SubscribeStream = ResponseStream<Changes>;
-
-    async fn sql(&self, request: Request<SqlRequest>) -> Result<Response<ResponseStream>, Status> {
-        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
-        let query = move |inner: Arc<Inner>, caller, cancellation, response| {
-            inner.sql(caller, request.sql, cancellation, response)
-        };
-        inner.start(Method::Query("sql"), &metadata, caller, query).map(Response::new)
-    }
-
-    async fn point_in_time_join(
-        &self,
-        request: Request<PointInTimeJoinRequest>,
-    ) -> Result<Response<ResponseStream>, Status> {
-        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
-        let query = move |inner: Arc<Inner>, caller, cancellation, response| {
-            inner.point_in_time_join(caller, request, cancellation, response)
-        };
-        inner.start(Method::Query("point_in_time_join"), &metadata, caller, query).map(Response::new)
-    }
-
-    async fn training_set(
-        &self,
-        request: Request<Streaming<TrainingSetRequest>>,
-    ) -> Result<Response<ResponseStream>, Status> {
-        let (metadata, QueryService { inner, caller }, messages) = self.open(request)?;
-        let query = move |inner: Arc<Inner>, caller, cancellation, response| {
-            inner.training_set(caller, messages, cancellation, response)
-        };
-        inner.start(Method::Query("training_set"), &metadata, caller, query).map(Response::new)
-    }
-
-    async fn list_training_sets(
-        &self,
-        request: Request<ListTrainingSetsRequest>,
-    ) -> Result<Response<ListTrainingSetsResponse>, Status> {
-        let (metadata, QueryService { inner, caller }, _) = self.open(request)?;
-        let call = move |inner: Arc<Inner>, caller| inner.list_training_sets(caller);
-        inner.call(Method::Metadata("list_training_sets"), &metadata, caller, call).await
-    }
-
-    async fn rebuild_training_set(
-        &self,
-        request: Request<TrainingSetName>,
-    ) -> Result<Response<ResponseStream>, Status> {
-        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
-        let query = move |inner: Arc<Inner>, caller, cancellation, response| {
-            inner.rebuild(caller, request.name, cancellation, response)
-        };
-        inner.start(Method::Query("rebuild_training_set"), &metadata, caller, query).map(Response::new)
-    }
-
-    async fn pin_training_set(
-        &self,
-        request: Request<PinTrainingSetRequest>,
-    ) -> Result<Response<SavedTrainingSet>, Status> {
-        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
-        let call = move |inner: Arc<Inner>, caller| inner.pin_training_set(caller, request);
-        inner.call(Method::Metadata("pin_training_set"), &metadata, caller, call).await
-    }
-
-    async fn set_baseline(&self, request: Request<SetBaselineRequest>) -> Result<Response<FeatureService>, Status> {
-        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
-        let call = move |inner: Arc<Inner>, caller| inner.set_baseline(caller, request);
-        inner.call(Method::Metadata("set_baseline"), &metadata, caller, call).await
-    }
-
-    async fn delete_training_set(
-        &self,
-        request: Request<TrainingSetName>,
-    ) -> Result<Response<SavedTrainingSet>, Status> {
-        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
-        let call = move |inner: Arc<Inner>, caller| inner.delete_training_set(caller, request.name);
-        inner.call(Method::Metadata("delete_training_set"), &metadata, caller, call).await
-    }
-
-    async fn profile(&self, request: Request<ProfileRequest>) -> Result<Response<FeatureGroupProfile>, Status> {
-        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
-        let call = move |inner: Arc<Inner>, caller| inner.profile(caller, request);
-        inner.call(Method::Query("profile"), &metadata, caller, call).await
-    }
-
-    async fn measure_skew(&self, request: Request<MeasureSkewRequest>) -> Result<Response<SkewReport>, Status> {
-        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
-        let call = move |inner: Arc<Inner>, caller| inner.measure_skew(caller, request);
-        inner.call(Method::Query(skew::METHOD), &metadata, caller, call).await
-    }
-
-    async fn get_lineage(&self, request: Request<GetLineageRequest>) -> Result<Response<Lineage>, Status> {
-        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
-        let call = move |inner: Arc<Inner>, caller| inner.lineage(caller, request);
-        inner.call(Method::Metadata("get_lineage"), &metadata, caller, call).await
-    }
-
-    async fn get_group_usage(
-        &self,
-        request: Request<GetGroupUsageRequest>,
-    ) -> Result<Response<GetGroupUsageResponse>, Status> {
-        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
-        let call = move |inner: Arc<Inner>, caller| inner.group_usage(caller, request);
-        inner.call(Method::Metadata("get_group_usage"), &metadata, caller, call).await
-    }
-
-    async fn subscribe(&self, request: Request<SubscribeRequest>) -> Result<Response<ResponseStream<Changes>>, Status> {
-        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
-        inner.subscribe(caller, request, call_timeout(&metadata)).map(Response::new).map_err(|error| status_of(&error))
-    }
-
-    async fn wait_for_offline(
-        &self,
-        request: Request<WaitForOfflineRequest>,
-    ) -> Result<Response<WaitForOfflineResponse>, Status> {
-        const METHOD: &str = "wait_for_offline";
-        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
-        let permit = inner.admit(Method::Metadata(METHOD), &caller)?;
-        let _call = ActiveCall::new(&inner.metrics.running, permit);
-        let began = inner.runtime.instant();
-        let response = inner.offline_waiter.wait(&caller, &request, call_timeout(&metadata)).await;
-        let outcome = match &response {
-            Ok(response) if response.caught_up => "ok",
-            Ok(_) => "timed_out",
-            Err(_) => "error",
-        };
-        inner.metrics.seconds.with_label_values(&[METHOD]).observe(began.elapsed().as_secs_f64());
-        inner.metrics.calls.with_label_values(&[METHOD, outcome]).inc();
-        response.map(Response::new).map_err(|error| status_of(&error))
-    }
-
-    async fn offline_status(
-        &self,
-        request: Request<OfflineStatusRequest>,
-    ) -> Result<Response<OfflineStatusResponse>, Status> {
-        const METHOD: &str = "offline_status";
-        let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
-        let permit = inner.admit(Method::Metadata(METHOD), &caller)?;
-        let _call = ActiveCall::new(&inner.metrics.running, permit);
-        let began = inner.runtime.instant();
-        // A group may have been deleted a moment ago. Without the meta group, the status is that of the last catalog.
-        inner.update_catalog(0).await;
-        let catalog = Arc::clone(&inner.catalog.borrow());
-        let timeout = inner.settings.query_time_max.min(call_timeout(&metadata).unwrap_or(Duration::MAX));
-        let response = tokio::select! {
-            response = offline_status(&inner.warehouse, &inner.watermarks, &caller, catalog, &request) => response,
-            () = inner.runtime.sleep(timeout) => Err(Error::DeadlinePassed.into()),
-        };
-        let outcome = if response.is_ok() { "ok" } else { "error" };
-        inner.metrics.seconds.with_label_values(&[METHOD]).observe(began.elapsed().as_secs_f64());
-        inner.metrics.calls.with_label_values(&[METHOD, outcome]).inc();
-        response.map(Response::new).map_err(|error| status_of(&error))
-    }
-}
+pub(crate) type QueryFuture = BoxFuture<'static, Result<Outcome, Error>>;
 
 /// The outcome as a metric label.
 fn outcome_label(result: &Result<Outcome, Error>) -> &'static str {
@@ -734,7 +567,7 @@ fn outcome_label(result: &Result<Outcome, Error>) -> &'static str {
 }
 
 /// Parses the caller's timeout from the `grpc-timeout` header: up to eight digits and a unit.
-fn call_timeout(metadata: &MetadataMap) -> Option<Duration> {
+pub(crate) fn call_timeout(metadata: &MetadataMap) -> Option<Duration> {
     let text = metadata.get("grpc-timeout")?.to_str().ok()?;
     let (digits, unit) = text.split_at_checked(text.len().checked_sub(1)?)?;
     let value = u64::from(digits.parse::<u32>().ok()?);

@@ -13,7 +13,7 @@ use object_store::{ObjectStoreExt, PutMode};
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Status};
 
-use super::{Inner, QueryService, StoredProfile, StoredSkew};
+use super::{Inner, QueryService, StoredProfile};
 use crate::Error;
 
 /// A query service that returns no rows and no statistics without a caller. Servers keep only this, so a handler cannot
@@ -34,7 +34,7 @@ impl GuardedQueryService {
     }
 
     /// The metadata of a request, the service for its caller, and its message. Refuses a request without a caller.
-    pub(super) fn open<T>(&self, request: Request<T>) -> Result<(MetadataMap, QueryService, T), Status> {
+    pub(crate) fn open<T>(&self, request: Request<T>) -> Result<(MetadataMap, QueryService, T), Status> {
         let (metadata, extensions, message) = request.into_parts();
         let caller = Caller::of(&extensions).map_err(|error| status_of(&error))?;
         Ok((metadata, self.for_caller(caller), message))
@@ -47,15 +47,6 @@ impl GuardedQueryService {
     pub async fn stored_profile(&self, group: &FeatureGroup) -> Result<Option<StoredProfile>, granary_types::Error> {
         let profile = StatisticsStore::new(&self.inner.warehouse, group)?.profile().await?;
         Ok(profile.map(|profile| StoredProfile::new(group.id, profile)))
-    }
-
-    /// The skew of a serving log as it was last measured.
-    ///
-    /// # Errors
-    /// Those of the object store.
-    pub async fn stored_skew(&self, log: &FeatureGroup) -> Result<Option<StoredSkew>, granary_types::Error> {
-        let report = StatisticsStore::new(&self.inner.warehouse, log)?.skew().await?;
-        Ok(report.map(|report| StoredSkew::new(log.id, report)))
     }
 
     /// Checks that the nodes and the warehouse belong to the cluster of this process's catalog (ID-1). Every call does.

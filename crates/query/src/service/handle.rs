@@ -33,7 +33,7 @@ use crate::tables::open_tables::Scannable;
 /// A handle of a query service for jobs. Its calls take no permit, have no deadline, and check no permission unless they
 /// take a caller. All of them return the errors of the object store and of the nodes. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct QueryHandle(pub(super) Arc<Inner>);
+pub struct QueryHandle(pub(crate) Arc<Inner>);
 
 impl QueryHandle {
     /// The runtime whose threads are for long computations.
@@ -179,16 +179,6 @@ impl QueryHandle {
     /// Brings the stored statistics of a group up to date with its table.
     pub fn update_statistics<'a>(&'a self, group: &'a Arc<FeatureGroup>) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move { self.0.profile_of(group, ProfileOptions::default()).await.map(drop) })
-    }
-
-    /// Measures the skew of all services that are logged, at regular intervals, and exports it as metrics. Never ends.
-    pub fn monitor_skew(&self) -> BoxFuture<'static, ()> {
-        Arc::clone(&self.0).monitor_skew()
-    }
-
-    /// Stores the counts of who uses which group in the warehouse, at regular intervals. Never ends.
-    pub fn keep_storing_usage(&self, meters: Arc<granary_quotas::Meters>) -> BoxFuture<'static, ()> {
-        Arc::clone(&self.0).keep_storing_usage(meters)
     }
 
     /// Deletes the labels of the saved training sets that read a group and cannot be rebuilt.

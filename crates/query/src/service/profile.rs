@@ -17,7 +17,7 @@ use crate::Error;
 /// The number of values that a point of a timeline has for each feature.
 const TIMELINE_VALUES: usize = 4;
 /// Takes the place of the name of a service that the caller may not describe.
-pub(super) const ANOTHER_SERVICE: &str = "(another service)";
+pub(crate) const ANOTHER_SERVICE: &str = "(another service)";
 
 /// A profile that can be cached for all callers, because reading it takes a caller. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -77,7 +77,7 @@ impl QueryService {
 }
 
 impl Inner {
-    pub(super) fn profile(
+    pub(crate) fn profile(
         self: Arc<Self>,
         caller: Caller,
         request: ProfileRequest,

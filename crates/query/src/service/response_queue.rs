@@ -39,13 +39,13 @@ struct Queue<M> {
 
 /// Watches the client of a response. Dropping the detector discards the unread messages.
 #[derive(Debug)]
-pub(super) struct StallDetector<M> {
+pub(crate) struct StallDetector<M> {
     queue: Weak<Mutex<Queue<M>>>,
     sender: mpsc::Sender<Result<M, Status>>,
 }
 
 /// Creates a queue for `capacity` messages.
-pub(super) fn open<M>(
+pub(crate) fn open<M>(
     capacity: usize,
     permit: Permit,
 ) -> (mpsc::Sender<Result<M, Status>>, StallDetector<M>, ResponseStream<M>) {
@@ -71,7 +71,7 @@ impl<M> StallDetector<M> {
     ///
     /// # Errors
     /// Those of the query, or [`Error::ReaderStalled`] if a message has waited for `timeout`.
-    pub(super) async fn watch<T>(
+    pub(crate) async fn watch<T>(
         self,
         runtime: Runtime,
         timeout: Duration,

@@ -58,19 +58,19 @@ impl ResponseSender {
 
 /// Divides a batch into pieces that fit into a message.
 #[derive(Debug)]
-pub(super) struct Pieces {
+pub(crate) struct Pieces {
     /// The pieces that are still to be encoded, the next piece last.
     stack: Vec<RecordBatch>,
     bytes_max: usize,
 }
 
 impl Pieces {
-    pub(super) fn of(batch: &RecordBatch, bytes_max: usize) -> Self {
+    pub(crate) fn of(batch: &RecordBatch, bytes_max: usize) -> Self {
         Self { stack: vec![batch.clone()], bytes_max }
     }
 
     /// The next rows, and their Arrow IPC stream. Only a single row can have more than `bytes_max`.
-    pub(super) fn encode_next(&mut self) -> Result<Option<(RecordBatch, Bytes)>, Error> {
+    pub(crate) fn encode_next(&mut self) -> Result<Option<(RecordBatch, Bytes)>, Error> {
         while let Some(piece) = self.stack.pop() {
             // Encoding copies the values, so a large piece is divided or refused before that.
             let bytes: usize = piece.columns().iter().map(|column| total_bytes(column.as_ref())).sum();

@@ -45,7 +45,7 @@ pub(super) struct PreparedJoin {
 
 impl Inner {
     /// Joins features to the rows of a query.
-    pub(super) fn point_in_time_join(
+    pub(crate) fn point_in_time_join(
         self: Arc<Self>,
         caller: Caller,
         request: PointInTimeJoinRequest,
@@ -92,7 +92,7 @@ impl Inner {
     }
 
     /// Receives all rows, joins the features, and returns the rows in the same order.
-    pub(super) fn training_set(
+    pub(crate) fn training_set(
         self: Arc<Self>,
         caller: Caller,
         mut messages: Streaming<TrainingSetRequest>,

@@ -21,7 +21,7 @@ use crate::Error;
 use crate::service::Inner;
 
 impl Inner {
-    pub(in crate::service) fn set_baseline(
+    pub(crate) fn set_baseline(
         self: Arc<Self>,
         caller: Caller,
         request: SetBaselineRequest,

@@ -204,7 +204,7 @@ impl Inner {
     }
 
     /// The sets of [`Self::visible_sets`], which say whether they can be rebuilt.
-    pub(in crate::service) fn list_training_sets(
+    pub(crate) fn list_training_sets(
         self: Arc<Self>,
         caller: Caller,
     ) -> BoxFuture<'static, Result<ListTrainingSetsResponse, Error>> {
@@ -235,7 +235,7 @@ impl Inner {
     }
 
     /// The sets that the caller created, and those of whose groups it may read the history, the newest first.
-    pub(in crate::service) async fn visible_sets(&self, caller: &Caller) -> Result<Vec<SavedTrainingSet>, Error> {
+    pub(crate) async fn visible_sets(&self, caller: &Caller) -> Result<Vec<SavedTrainingSet>, Error> {
         let mut sets = Vec::new();
         for mut set in self.all_sets().await? {
             if !is_owner(caller, &set)? {
@@ -298,7 +298,7 @@ impl Inner {
     }
 
     /// Joins the stored labels with the stored versions. The caller's present permissions apply.
-    pub(in crate::service) fn rebuild(
+    pub(crate) fn rebuild(
         self: Arc<Self>,
         caller: Caller,
         name: String,
@@ -323,7 +323,7 @@ impl Inner {
         })
     }
 
-    pub(in crate::service) fn pin_training_set(
+    pub(crate) fn pin_training_set(
         self: Arc<Self>,
         caller: Caller,
         request: PinTrainingSetRequest,
@@ -339,7 +339,7 @@ impl Inner {
         })
     }
 
-    pub(in crate::service) fn delete_training_set(
+    pub(crate) fn delete_training_set(
         self: Arc<Self>,
         caller: Caller,
         name: String,

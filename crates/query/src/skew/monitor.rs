@@ -16,7 +16,7 @@ use tokio::time::{Instant, timeout};
 
 use super::causes::Cause;
 use crate::Error;
-use crate::service::Inner;
+use crate::service::{Inner, QueryHandle};
 
 /// How often the stored reports are read.
 const POLL_INTERVAL: Duration = Duration::from_secs(10);
@@ -36,8 +36,15 @@ struct Monitored {
     paused_until: Option<Instant>,
 }
 
+impl QueryHandle {
+    /// Measures the skew of all services that are logged, at regular intervals, and exports it as metrics. Never ends.
+    pub fn monitor_skew(&self) -> BoxFuture<'static, ()> {
+        Arc::clone(&self.0).monitor_skew()
+    }
+}
+
 impl Inner {
-    pub(in crate::service) fn monitor_skew(self: Arc<Self>) -> BoxFuture<'static, ()> {
+    fn monitor_skew(self: Arc<Self>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut logs = HashMap::<FeatureGroupId, Monitored>::new();
             loop {

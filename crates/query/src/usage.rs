@@ -15,17 +15,24 @@ use granary_runtime::Backoff;
 use granary_statistics::StatisticsStore;
 use granary_types::{ApiError, Feature, FeatureGroup};
 
-use super::Inner;
-use super::profile::ANOTHER_SERVICE;
 use crate::Error;
+use crate::service::profile::ANOTHER_SERVICE;
+use crate::service::{Inner, QueryHandle};
 
 const DAYS_DEFAULT: u32 = 30;
 /// The counts are stored soon after a start, so that a short run of `granary dev` keeps some, and then about once a minute.
 const STORE_PAUSE_MIN: Duration = Duration::from_secs(4);
 const STORE_PAUSE_MAX: Duration = Duration::from_mins(1);
 
+impl QueryHandle {
+    /// Stores the counts of who uses which group in the warehouse, at regular intervals. Never ends.
+    pub fn keep_storing_usage(&self, meters: Arc<Meters>) -> BoxFuture<'static, ()> {
+        Arc::clone(&self.0).keep_storing_usage(meters)
+    }
+}
+
 impl Inner {
-    pub(super) fn group_usage(
+    pub(crate) fn group_usage(
         self: Arc<Self>,
         caller: Caller,
         GetGroupUsageRequest { feature_group, days }: GetGroupUsageRequest,
@@ -64,7 +71,7 @@ impl Inner {
     }
 
     /// Every query service does this. Each object is complete in itself, so it does not matter whose put is the last.
-    pub(super) fn keep_storing_usage(self: Arc<Self>, meters: Arc<Meters>) -> BoxFuture<'static, ()> {
+    fn keep_storing_usage(self: Arc<Self>, meters: Arc<Meters>) -> BoxFuture<'static, ()> {
         Box::pin(async move {
             let mut pauses = Backoff::new(STORE_PAUSE_MIN, STORE_PAUSE_MAX);
             loop {

@@ -12,11 +12,11 @@ use granary_catalog::{CatalogView, FeatureService, ServiceVersion};
 use granary_proto::v1::{GetLineageRequest, Lineage, LineageEdge, LineageNode, SavedTrainingSet};
 use granary_types::{ApiError, ErrorKind, FeatureGroup};
 
-use super::Inner;
 use crate::Error;
+use crate::service::Inner;
 
 impl Inner {
-    pub(super) fn lineage(
+    pub(crate) fn lineage(
         self: Arc<Self>,
         caller: Caller,
         request: GetLineageRequest,

@@ -13,6 +13,8 @@ use granary_offline_store::{EFFECTIVE_STAMP, SEQUENCE, STREAM, WRITE_STAMP};
 use granary_types::{ApiError, ErrorKind, FeatureGroup, StreamId};
 use prost::Message;
 
+use crate::change_logs::Progress;
+
 /// The events that a subscriber has.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Position {
@@ -36,20 +38,6 @@ pub(super) struct Position {
     /// As in the message that had the position.
     #[prost(int64, tag = "7")]
     pub(super) table_changed_at_us: i64,
-}
-
-/// How far a subscriber is in one stream.
-#[derive(Clone, Copy, PartialEq, Eq, Message)]
-pub(super) struct Progress {
-    /// The last event of the group that the subscriber has; 0 for none.
-    #[prost(uint64, tag = "1")]
-    pub(super) sequence: u64,
-    /// All further events have later stamps.
-    #[prost(uint64, tag = "2")]
-    pub(super) stamp: u64,
-    /// The subscriber misses nothing if the table loses rows that were written up to this time, in microseconds since the Unix epoch.
-    #[prost(int64, tag = "3")]
-    pub(super) complete_until_us: i64,
 }
 
 impl Position {
@@ -155,14 +143,6 @@ impl Position {
             let event = Progress { sequence, stamp: stamp.cast_unsigned(), complete_until_us: stamp / 1_000 };
             self.streams.entry(streams.value(row).to_owned()).or_insert(start).raise_to(event);
         }
-    }
-}
-
-impl Progress {
-    fn raise_to(&mut self, other: Self) {
-        self.sequence = self.sequence.max(other.sequence);
-        self.stamp = self.stamp.max(other.stamp);
-        self.complete_until_us = self.complete_until_us.max(other.complete_until_us);
     }
 }
 

@@ -1,4 +1,4 @@
-//! Reads the events of a feature group from the shards' change logs.
+//! Reads the events of a feature group from the shards' change logs, for its subscribers.
 //!
 //! The subscribers that are at the end of a stream share their reads, so that ten subscribers cost the shard no more than one does.
 
@@ -20,11 +20,10 @@ use granary_shard_client::{Deadline, Metrics, ReplicaCallError, ReplicaClient, R
 use granary_transport::Channel;
 use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId, SchemaVersion, StreamId};
 use parking_lot::Mutex;
+use prost::Message;
 use tokio::sync::{Mutex as AsyncMutex, watch};
 use tokio::time::Instant;
 
-use super::GroupVersion;
-use super::position::Progress;
 use crate::Error;
 use crate::trim_watermarks::AFTER_ALL_EVENTS;
 
@@ -42,7 +41,7 @@ const KEPT_CHUNKS: usize = 3;
 
 /// The reader of all subscriptions of a process.
 #[derive(Debug)]
-pub(in crate::service) struct ChangeLogs {
+pub(crate) struct ChangeLogs {
     runtime: Runtime,
     catalog: watch::Receiver<Arc<CatalogView>>,
     catalog_sync: Arc<CatalogSync>,
@@ -53,9 +52,9 @@ pub(in crate::service) struct ChangeLogs {
 
 /// The newest events of a group in one stream. Only its subscribers keep it.
 #[derive(Debug)]
-pub(super) struct Tail {
+pub(crate) struct Tail {
     group: FeatureGroupId,
-    pub(super) stream: StreamId,
+    pub(crate) stream: StreamId,
     /// The newest last.
     chunks: Mutex<VecDeque<Arc<Chunk>>>,
     /// When the next shared read may begin. It is locked during such a read.
@@ -64,23 +63,59 @@ pub(super) struct Tail {
 
 /// The result of one read.
 #[derive(Debug)]
-pub(super) struct Chunk {
-    pub(super) stream: StreamId,
+pub(crate) struct Chunk {
+    pub(crate) stream: StreamId,
     /// The rows are all events of the group after the first sequence number, up to the second.
     after: u64,
     until: u64,
     rows: RecordBatch,
-    pub(super) version: GroupVersion,
+    pub(crate) version: GroupVersion,
     /// The group's last event that only the table has.
-    pub(super) trimmed_sequence: u64,
+    pub(crate) trimmed_sequence: u64,
     /// The end of the stream at the time of the read.
-    pub(super) end: Progress,
+    pub(crate) end: Progress,
     read_at: Instant,
+}
+
+/// Events that were read for another version of their group must be read again, because they may have dropped or purged values.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct GroupVersion {
+    pub(crate) schema: SchemaVersion,
+    pub(crate) table_changed_at_us: i64,
+}
+
+impl GroupVersion {
+    pub(crate) fn of(group: &FeatureGroup, catalog: &CatalogView) -> Self {
+        let table_changed_at_us = catalog.warehouse.as_ref().map_or(0, |it| it.witness(group.id).changed_at_us);
+        Self { schema: group.schema.version, table_changed_at_us }
+    }
+}
+
+/// How far a subscriber is in one stream.
+#[derive(Clone, Copy, PartialEq, Eq, Message)]
+pub(crate) struct Progress {
+    /// The last event of the group that the subscriber has; 0 for none.
+    #[prost(uint64, tag = "1")]
+    pub(crate) sequence: u64,
+    /// All further events have later stamps.
+    #[prost(uint64, tag = "2")]
+    pub(crate) stamp: u64,
+    /// The subscriber misses nothing if the table loses rows that were written up to this time, in microseconds since the Unix epoch.
+    #[prost(int64, tag = "3")]
+    pub(crate) complete_until_us: i64,
+}
+
+impl Progress {
+    pub(crate) fn raise_to(&mut self, other: Self) {
+        self.sequence = self.sequence.max(other.sequence);
+        self.stamp = self.stamp.max(other.stamp);
+        self.complete_until_us = self.complete_until_us.max(other.complete_until_us);
+    }
 }
 
 impl ChangeLogs {
     /// `call_timeout` is that of a call to one replica, without the wait for an event.
-    pub(in crate::service) fn new(
+    pub(crate) fn new(
         runtime: Runtime,
         catalog: watch::Receiver<Arc<CatalogView>>,
         catalog_sync: Arc<CatalogSync>,
@@ -96,7 +131,7 @@ impl ChangeLogs {
         Self { runtime, catalog, catalog_sync, replicas, call_timeout, tails: Mutex::default() }
     }
 
-    pub(super) fn tail(&self, group: FeatureGroupId, stream: StreamId) -> Arc<Tail> {
+    pub(crate) fn tail(&self, group: FeatureGroupId, stream: StreamId) -> Arc<Tail> {
         let mut tails = self.tails.lock();
         tails.get(&(group, stream)).and_then(Weak::upgrade).unwrap_or_else(|| {
             let tail = Arc::new(Tail {
@@ -112,19 +147,19 @@ impl ChangeLogs {
     }
 
     /// The position after all events that were acknowledged before.
-    pub(super) async fn end_of(&self, group: FeatureGroupId, stream: StreamId) -> Result<Progress, ApiError> {
+    pub(crate) async fn end_of(&self, group: FeatureGroupId, stream: StreamId) -> Result<Progress, ApiError> {
         let request =
             ReadEventsRequest { feature_group: group.0, after_sequence: AFTER_ALL_EVENTS, ..Default::default() };
         Ok(self.call(stream, request).await?.1)
     }
 
     /// Reads the events after a sequence number without waiting. The chunk's end is after all events that were acknowledged before.
-    pub(super) async fn read_now(&self, tail: &Tail, after: u64) -> Result<Arc<Chunk>, Error> {
+    pub(crate) async fn read_now(&self, tail: &Tail, after: u64) -> Result<Arc<Chunk>, Error> {
         self.read(tail, after, Duration::ZERO).await
     }
 
     /// Returns a chunk with the next events after a sequence number, or without such events after [`WAIT`] at the latest.
-    pub(super) async fn read_next(&self, tail: &Tail, after: u64) -> Result<Arc<Chunk>, Error> {
+    pub(crate) async fn read_next(&self, tail: &Tail, after: u64) -> Result<Arc<Chunk>, Error> {
         let (asked_at, version) = (self.runtime.instant(), self.version(tail.group)?);
         let kept =
             || tail.chunks.lock().iter().rfind(|it| it.version == version && it.answers(after, asked_at)).cloned();
@@ -261,7 +296,7 @@ impl Chunk {
     }
 
     /// The events after a sequence number, which is not before the chunk.
-    pub(super) fn rows_after(&self, sequence: u64) -> RecordBatch {
+    pub(crate) fn rows_after(&self, sequence: u64) -> RecordBatch {
         let sequences =
             self.rows.column_by_name(SEQUENCE).expect("a table has it").as_primitive::<Int64Type>().values();
         let first = sequences.partition_point(|it| it.cast_unsigned() <= sequence);

@@ -1,13 +1,11 @@
 //! `Subscribe`: streams the events of a feature group (`docs/internals/adr/0059-subscriptions.md`).
 //!
-//! Recent events come from the change logs, and events that are trimmed come from the table. The subscriber keeps its position, so no
+//! Recent events come from the [change logs](crate::change_logs), and events that are trimmed come from the table. The subscriber keeps its position, so no
 //! process keeps anything for a subscriber that is slow or gone.
 //!
 //! * `position` says which events a subscriber has.
-//! * `change_logs` reads the shards, once for all subscribers of a group.
 //! * `history` reads the table.
 
-mod change_logs;
 mod history;
 mod position;
 
@@ -20,7 +18,6 @@ use arrow::compute::{cast, concat_batches};
 use arrow::datatypes::{FieldRef, Schema, SchemaRef};
 use futures::future::try_join_all;
 use granary_auth::{Action, Caller, Resource};
-use granary_catalog::CatalogView;
 use granary_offline_store::arrow_schema;
 use granary_proto::convert::status_of;
 use granary_proto::internal::RestorePhase;
@@ -29,21 +26,20 @@ use granary_proto::v1::{Changes, PrincipalUsage, SubscribeRequest};
 use granary_quotas::GroupUse;
 use granary_runtime::TaskKind;
 use granary_sql::cancellation::Cancellation;
-use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId, SchemaVersion, StreamId};
+use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId, StreamId};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tonic::Status;
 
-pub(super) use self::change_logs::ChangeLogs;
-use self::change_logs::{Chunk, Tail};
-use self::position::Position;
-use super::response_sender::Pieces;
-use super::{Inner, Outcome, QueryContext, QueryFuture, ResponseStream, response_queue};
 use crate::Error;
+use crate::change_logs::{Chunk, GroupVersion, Tail};
 use crate::permits::Holder;
+use crate::service::response_sender::Pieces;
+use crate::service::{Inner, Outcome, QueryContext, QueryFuture, ResponseStream, response_queue};
+use position::Position;
 
 /// The name of the call in metrics and traces.
-pub(super) const METHOD: &str = "subscribe";
+pub(crate) const METHOD: &str = "subscribe";
 /// The longest time without a message.
 const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(10);
 /// After one shard has responded, the other shards have this long to get into the same message.
@@ -75,25 +71,11 @@ struct Selection {
     version: GroupVersion,
 }
 
-/// Events that were read for another version of their group must be read again, because they may have dropped or purged values.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-struct GroupVersion {
-    schema: SchemaVersion,
-    table_changed_at_us: i64,
-}
-
-impl GroupVersion {
-    fn of(group: &FeatureGroup, catalog: &CatalogView) -> Self {
-        let table_changed_at_us = catalog.warehouse.as_ref().map_or(0, |it| it.witness(group.id).changed_at_us);
-        Self { schema: group.schema.version, table_changed_at_us }
-    }
-}
-
 type Reads = mpsc::Sender<Result<Arc<Chunk>, Error>>;
 
 impl Inner {
     /// Starts a subscription, which ends at the latest after `timeout`.
-    pub(super) fn subscribe(
+    pub(crate) fn subscribe(
         self: &Arc<Self>,
         caller: Caller,
         request: SubscribeRequest,

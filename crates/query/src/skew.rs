@@ -22,11 +22,11 @@ use granary_statistics::StatisticsStore;
 use granary_types::serving_log::LOG_DELAY_MAX;
 use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId};
 
-use super::{Inner, QueryService};
+use crate::service::{GuardedQueryService, Inner, QueryService};
 use crate::{Error, authorize_files, may_read_files};
 
 /// The name of the call in metrics and traces.
-pub(super) const METHOD: &str = "measure_skew";
+pub(crate) const METHOD: &str = "measure_skew";
 /// The length of the default period.
 const PERIOD_US: i64 = 86_400_000_000;
 
@@ -38,7 +38,7 @@ pub struct StoredSkew {
 }
 
 impl StoredSkew {
-    pub(super) fn new(log: FeatureGroupId, report: SkewReport) -> Self {
+    fn new(log: FeatureGroupId, report: SkewReport) -> Self {
         Self { log, total: report.total.unwrap_or_default() }
     }
 
@@ -55,6 +55,18 @@ impl StoredSkew {
     }
 }
 
+impl GuardedQueryService {
+    /// The skew of a serving log as it was last measured.
+    ///
+    /// # Errors
+    /// Those of the object store.
+    pub async fn stored_skew(&self, log: &FeatureGroup) -> Result<Option<StoredSkew>, ApiError> {
+        let service = self.for_caller(Caller::trusted());
+        let report = StatisticsStore::new(&service.inner.warehouse, log)?.skew().await?;
+        Ok(report.map(|report| StoredSkew::new(log.id, report)))
+    }
+}
+
 impl QueryService {
     /// The skew of a serving log as it was last measured for the default period.
     ///
@@ -68,7 +80,7 @@ impl QueryService {
 
 impl Inner {
     /// The report about the default period is stored.
-    pub(super) fn measure_skew(
+    pub(crate) fn measure_skew(
         self: Arc<Self>,
         caller: Caller,
         request: MeasureSkewRequest,
