@@ -1,5 +1,7 @@
 //! The errors of the query service, and their conversion to the error kinds that callers get.
 
+pub(crate) mod join;
+
 use std::time::Duration;
 
 use arrow::error::ArrowError;
@@ -7,8 +9,6 @@ use datafusion::error::DataFusionError;
 use granary_sql::errors::{of_datafusion, of_object_store};
 use granary_types::{ErrorKind, with_causes};
 use thiserror::Error as ThisError;
-
-use crate::joins;
 
 /// How long the caller of a preempted query should wait.
 const PREEMPTED_RETRY_AFTER: Duration = Duration::from_secs(1);
@@ -24,7 +24,7 @@ pub enum Error {
     Query(#[source] Box<DataFusionError>),
     /// The point-in-time join failed.
     #[error("point-in-time join")]
-    Join(#[from] joins::Error),
+    Join(#[from] join::Error),
     /// A feature group's table could not be opened.
     #[error("open offline table")]
     Table(#[from] granary_offline_store::Error),
@@ -95,9 +95,9 @@ impl From<Error> for granary_types::Error {
             Error::Query(error) => of_datafusion(&error),
             Error::Join(error) => {
                 let kind = match &error {
-                    joins::Error::Damaged { .. } => ErrorKind::Corrupt,
-                    joins::Error::Undecidable(error) => error.kind(),
-                    joins::Error::Arrow(_) => ErrorKind::Internal,
+                    join::Error::Damaged { .. } => ErrorKind::Corrupt,
+                    join::Error::Undecidable(error) => error.kind(),
+                    join::Error::Arrow(_) => ErrorKind::Internal,
                     _ => ErrorKind::Invalid,
                 };
                 Self::new(kind, with_causes(&error))
