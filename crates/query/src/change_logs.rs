@@ -25,7 +25,7 @@ use tokio::sync::{Mutex as AsyncMutex, watch};
 use tokio::time::Instant;
 
 use crate::Error;
-use crate::trim_watermarks::AFTER_ALL_EVENTS;
+use crate::trim_points::AFTER_ALL_EVENTS;
 
 /// How long a shard waits for an event.
 const WAIT: Duration = Duration::from_secs(1);

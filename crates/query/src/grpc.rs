@@ -174,7 +174,7 @@ impl Query for GuardedQueryService {
         let catalog = Arc::clone(&inner.catalog.borrow());
         let timeout = inner.settings.query_time_max.min(call_timeout(&metadata).unwrap_or(Duration::MAX));
         let response = tokio::select! {
-            response = offline_status(&inner.warehouse, &inner.watermarks, &caller, catalog, &request) => response,
+            response = offline_status(&inner.warehouse, &inner.trim_points, &caller, catalog, &request) => response,
             () = inner.runtime.sleep(timeout) => Err(Error::DeadlinePassed.into()),
         };
         let outcome = if response.is_ok() { "ok" } else { "error" };

@@ -44,7 +44,7 @@ mod sql;
 mod subscriptions;
 mod tables;
 mod temp_files;
-mod trim_watermarks;
+mod trim_points;
 pub mod trino;
 mod type_erased;
 mod usage;

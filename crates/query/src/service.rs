@@ -34,7 +34,7 @@ use crate::joins::{JoinEnvironment, JoinFunction};
 use crate::metrics::Metrics;
 use crate::permits::{Holder, Permit, Permits};
 use crate::sql::{Engine, Session};
-use crate::trim_watermarks::TrimWatermarks;
+use crate::trim_points::TrimPoints;
 use crate::trino::{self, TrinoQuery, TrinoRows};
 use crate::{Error, GroupAccess, Settings};
 use offline_wait::OfflineWaiter;
@@ -75,7 +75,7 @@ pub(crate) struct Inner {
     pub(crate) warehouse: Arc<Warehouse>,
     engine: Engine,
     pub(crate) offline_waiter: OfflineWaiter,
-    pub(crate) watermarks: Arc<TrimWatermarks>,
+    pub(crate) trim_points: Arc<TrimPoints>,
     pub(crate) catalog_sync: Arc<CatalogSync>,
     pub(crate) joins: Arc<JoinEnvironment>,
     profiler: Profiler,
@@ -165,14 +165,14 @@ impl GuardedQueryService {
         let metrics = Metrics::register(registry, settings.memory_bytes_max)?;
         let joins = Arc::new(JoinEnvironment::new(runtime.clone(), own_cluster(&catalog), &settings, metrics.clone()));
         let join_function = Arc::new(JoinFunction(Arc::clone(&joins)));
-        let watermarks = Arc::new(TrimWatermarks::new(runtime.clone(), catalog.clone(), settings.node_call_timeout));
-        let (memory, replicas) = (metrics.memory.clone(), watermarks.replicas.clone());
+        let trim_points = Arc::new(TrimPoints::new(runtime.clone(), catalog.clone(), settings.node_call_timeout));
+        let (memory, replicas) = (metrics.memory.clone(), trim_points.replicas.clone());
         let inner = Inner {
             engine: Engine::new(
                 runtime.clone(),
                 catalog.clone(),
                 warehouse.clone(),
-                watermarks.clone(),
+                trim_points.clone(),
                 &settings,
                 memory,
                 join_function,
@@ -193,7 +193,7 @@ impl GuardedQueryService {
                 replicas,
                 &settings,
             ),
-            watermarks,
+            trim_points,
             catalog_sync,
             joins,
             query_permits: Permits::new("too many concurrent queries", settings.queries_max),

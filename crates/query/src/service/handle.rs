@@ -47,7 +47,7 @@ impl QueryHandle {
 
     /// Calls the replicas of shards.
     pub fn replicas(&self) -> &ReplicaClient {
-        &self.0.watermarks.replicas
+        &self.0.trim_points.replicas
     }
 
     /// Checks that the nodes and the warehouse belong to the cluster of this process's catalog (ID-1).
@@ -72,7 +72,7 @@ impl QueryHandle {
 
     /// The last trimmed event of a group in each stream that has one. The group's table must have reached them.
     pub async fn trimmed_events(&self, group: FeatureGroupId) -> Result<Vec<(StreamId, u64)>, ApiError> {
-        self.0.watermarks.current(group).await
+        self.0.trim_points.current(group).await
     }
 
     /// Turns an error about a missing file into `Unavailable`, if a vacuum or a purge has deleted the file meanwhile.

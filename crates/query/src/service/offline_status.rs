@@ -12,7 +12,7 @@ use granary_offline_store::{ImportReport, ImportedFile, OfflineTable, OptimizeSc
 use granary_proto::v1::{self, DeletedFeatureGroup, OfflineStatusRequest, OfflineStatusResponse, OfflineTableStatus};
 use granary_types::{Error, FeatureGroup, FeatureGroupStatus, with_causes};
 
-use crate::trim_watermarks::{TrimWatermarks, Trimmed, check_events};
+use crate::trim_points::{TrimPoints, Trimmed, check_events};
 use crate::{GroupAccess, may_read_files};
 
 /// The most imported files that are listed for one table.
@@ -27,7 +27,7 @@ const TABLES_IN_FLIGHT: usize = 8;
 /// `NotFound` if there is no such group, `Invalid` if it has no offline store, `Forbidden`.
 pub(crate) async fn offline_status(
     warehouse: &Warehouse,
-    watermarks: &TrimWatermarks,
+    trim_points: &TrimPoints,
     caller: &Caller,
     catalog: Arc<CatalogView>,
     request: &OfflineStatusRequest,
@@ -43,7 +43,7 @@ pub(crate) async fn offline_status(
     };
     let tables = groups
         .into_iter()
-        .map(|group| async move { table_status(warehouse, caller, &group, watermarks.recent(group.id).await).await });
+        .map(|group| async move { table_status(warehouse, caller, &group, trim_points.recent(group.id).await).await });
     let mut tables: Vec<_> = stream::iter(tables).buffered(TABLES_IN_FLIGHT).collect().await;
     tables.sort_by(|a, b| a.feature_group.cmp(&b.feature_group));
     Ok(OfflineStatusResponse { tables, deleted })

@@ -27,7 +27,7 @@ use granary_types::{Error, ErrorKind, FeatureGroupId, ShardId};
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use crate::trim_watermarks::{AFTER_ALL_EVENTS, read_change_log};
+use crate::trim_points::{AFTER_ALL_EVENTS, read_change_log};
 use crate::{GroupAccess, Settings};
 
 /// The response is sent this long before the caller's deadline, so that it arrives in time.

@@ -34,7 +34,7 @@ use crate::tables::WAREHOUSE_URL;
 use crate::tables::catalog::GroupCatalog;
 use crate::tables::open_tables::{OpenTables, QueryTables};
 use crate::temp_files::{TempFile, TempFiles};
-use crate::trim_watermarks::TrimWatermarks;
+use crate::trim_points::TrimPoints;
 use crate::trino::{self, TrinoCatalog, TrinoQuery};
 use crate::type_erased::TypeErased;
 use crate::{Error, GroupAccess, Settings};
@@ -76,7 +76,7 @@ impl Engine {
         runtime: Runtime,
         catalog: watch::Receiver<Arc<CatalogView>>,
         warehouse: Arc<Warehouse>,
-        watermarks: Arc<TrimWatermarks>,
+        trim_points: Arc<TrimPoints>,
         settings: &Settings,
         memory: IntGauge,
         extension: Arc<dyn SqlExtension>,
@@ -94,7 +94,7 @@ impl Engine {
         let value_limits = ValueLimits::of_queries(settings.memory_bytes_max, settings.partitions);
         let template = state::native(builder, config(settings), &value_limits)?;
         let trino_template = state::trino(&template, &value_limits);
-        let tables = Arc::new(OpenTables::new(warehouse, watermarks, settings.tables_open_max));
+        let tables = Arc::new(OpenTables::new(warehouse, trim_points, settings.tables_open_max));
         let [template, trino_template] = [template, trino_template].map(|state| TypeErased::new(Arc::new(state)));
         Ok(Self {
             tables,

@@ -28,7 +28,7 @@ use super::permitted_columns::PermittedColumns;
 use super::statistics::StatisticsTable;
 use super::table_name::{Content, TableName};
 use super::{valid_rows, version_list};
-use crate::trim_watermarks::{TrimWatermarks, check_events};
+use crate::trim_points::{TrimPoints, check_events};
 use crate::type_erased::TypeErased;
 use crate::{Error, GroupAccess, authorize_files};
 
@@ -57,14 +57,14 @@ pub(crate) struct Scannable {
 #[derive(Debug)]
 pub(crate) struct OpenTables {
     warehouse: Arc<Warehouse>,
-    watermarks: Arc<TrimWatermarks>,
+    trim_points: Arc<TrimPoints>,
     open: Mutex<HashMap<FeatureGroupId, Handle>>,
     open_max: usize,
 }
 
 impl OpenTables {
-    pub(crate) fn new(warehouse: Arc<Warehouse>, watermarks: Arc<TrimWatermarks>, open_max: usize) -> Self {
-        Self { warehouse, watermarks, open: Mutex::new(HashMap::new()), open_max: open_max.max(1) }
+    pub(crate) fn new(warehouse: Arc<Warehouse>, trim_points: Arc<TrimPoints>, open_max: usize) -> Self {
+        Self { warehouse, trim_points, open: Mutex::new(HashMap::new()), open_max: open_max.max(1) }
     }
 
     /// The newest version of the group's table, if it exists. Queries create none, because it may have been lost.
@@ -101,7 +101,7 @@ impl OpenTables {
         state: &Arc<SessionState>,
         with_file_columns: bool,
     ) -> Result<Scannable, Error> {
-        let (handle, trimmed) = (self.handle(group.id, catalog), self.watermarks.recent(group.id).await);
+        let (handle, trimmed) = (self.handle(group.id, catalog), self.trim_points.recent(group.id).await);
         let open = self.newest_version(&handle, group).await?;
         let newest = open.as_ref().map(|open| &open.table);
         self.warehouse.check_witness(group, newest).await?;

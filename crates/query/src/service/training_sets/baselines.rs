@@ -51,7 +51,7 @@ impl Inner {
             baseline,
         };
         let nodes: Vec<_> =
-            catalog.nodes().iter().filter_map(|node| self.watermarks.replicas.channel(&node.address).ok()).collect();
+            catalog.nodes().iter().filter_map(|node| self.trim_points.replicas.channel(&node.address).ok()).collect();
         let service = match granary_catalog::propose(
             &self.runtime,
             &nodes,

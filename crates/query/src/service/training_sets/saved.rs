@@ -165,7 +165,7 @@ impl Inner {
         let catalog = Arc::clone(&self.catalog.borrow());
         let Some(mut change) = catalog.warehouse.as_ref().map(|recorded| recorded.change()) else { return Ok(()) };
         change.training_sets.insert(set.name.to_ascii_lowercase(), set.created_at_ms);
-        let nodes = catalog.nodes().iter().filter_map(|node| self.watermarks.replicas.channel(&node.address).ok());
+        let nodes = catalog.nodes().iter().filter_map(|node| self.trim_points.replicas.channel(&node.address).ok());
         Ok(set_warehouse(&self.runtime, &nodes.collect::<Vec<_>>(), change).await?)
     }
 

@@ -1,5 +1,6 @@
-//! The trim watermarks of the shards: for each feature group, the last event that was committed to its table and then trimmed
-//! from the change log. A table that does not reach them has lost history, and a query of it would silently miss rows.
+//! The trim points of the shards: for each feature group, the last event that was committed to its table and then
+//! trimmed from the change log. A table that does not reach them has lost history, and a query of it would silently
+//! miss rows.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -21,7 +22,7 @@ use tokio::time::Instant;
 
 /// No event comes after this number, so a read from here on returns the sequence numbers without events.
 pub(crate) const AFTER_ALL_EVENTS: u64 = i64::MAX.cast_unsigned();
-/// For how long queries use the watermarks without asking the shards again.
+/// For how long queries use the trim points without asking the shards again.
 const KEPT_FOR: Duration = Duration::from_secs(1);
 /// The same after a shard has not responded, so that few queries wait for it.
 const KEPT_AFTER_FAILURE: Duration = Duration::from_secs(30);
@@ -29,19 +30,19 @@ const KEPT_AFTER_FAILURE: Duration = Duration::from_secs(30);
 /// The last trimmed event of one group, in each stream that has one.
 pub(crate) type Trimmed = Vec<(StreamId, u64)>;
 
-/// Reads the watermarks from the shards, and remembers them.
+/// Reads the trim points from the shards, and remembers them.
 #[derive(Debug)]
-pub(crate) struct TrimWatermarks {
+pub(crate) struct TrimPoints {
     runtime: Runtime,
     catalog: watch::Receiver<Arc<CatalogView>>,
     pub(crate) replicas: Arc<ReplicaClient>,
     call_timeout: Duration,
-    known: Mutex<HashMap<StreamId, StreamWatermarks>>,
+    known: Mutex<HashMap<StreamId, StreamTrimPoints>>,
     /// When a query asks the shards again. It is locked meanwhile, so that concurrent queries share that work.
     next_read: AsyncMutex<Instant>,
 }
 
-impl TrimWatermarks {
+impl TrimPoints {
     /// `call_timeout` is that of a call to one replica.
     pub(crate) fn new(runtime: Runtime, catalog: watch::Receiver<Arc<CatalogView>>, call_timeout: Duration) -> Self {
         let hedge_after = call_timeout / 5;
@@ -62,7 +63,7 @@ impl TrimWatermarks {
         }
     }
 
-    /// Asks every shard for a group's watermarks.
+    /// Asks every shard for a group's trim points.
     ///
     /// # Errors
     /// `Unavailable` if a shard does not respond.
@@ -71,8 +72,8 @@ impl TrimWatermarks {
         Ok(self.of_group(group))
     }
 
-    /// A group's watermarks of the last second. Queries must work without the nodes, so a shard that does not respond has the
-    /// watermarks that it reported last.
+    /// A group's trim points of the last second. Queries must work without the nodes, so a shard that does not
+    /// respond has the trim points that it reported last.
     pub(crate) async fn recent(&self, group: FeatureGroupId) -> Trimmed {
         let mut next_read = self.next_read.lock().await;
         if self.runtime.instant() >= *next_read {
@@ -94,7 +95,7 @@ impl TrimWatermarks {
         join_all(reads).await.into_iter().collect()
     }
 
-    /// Reads the watermarks of one shard that may have changed.
+    /// Reads the trim points of one shard that may have changed.
     async fn read(&self, shard: ShardId, stream: StreamId, deadline: Deadline) -> Result<(), Error> {
         let after = self.known.lock().get(&stream).map_or(0, |known| known.complete_until);
         let read =
@@ -107,13 +108,14 @@ impl TrimWatermarks {
 }
 
 #[derive(Debug, Default)]
-struct StreamWatermarks {
+struct StreamTrimPoints {
     groups: HashMap<FeatureGroupId, u64>,
-    /// No new watermark is at or below this event. Known watermarks can be higher, because held events are trimmed late.
+    /// No new trim point is at or below this event. Known trim points can be higher, because held
+    /// events are trimmed late.
     complete_until: u64,
 }
 
-impl StreamWatermarks {
+impl StreamTrimPoints {
     fn record(&mut self, response: &ReadSegmentsResponse) {
         for group in &response.trimmed_groups {
             let last = self.groups.entry(FeatureGroupId(group.feature_group)).or_default();
@@ -138,7 +140,7 @@ pub(crate) async fn check_events(
     Err(granary_offline_store::Error::EventsLost { group: group.name.clone() })
 }
 
-/// Reads the sequence numbers of a shard's change log, and the watermarks above `trimmed_groups_after`.
+/// Reads the sequence numbers of a shard's change log, and the trim points above `trimmed_groups_after`.
 pub(crate) async fn read_change_log(
     channel: Channel,
     shard: ShardId,
@@ -161,8 +163,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_watermark_of_a_held_group_is_learned_after_higher_watermarks() {
-        let mut known = StreamWatermarks::default();
+    fn the_trim_point_of_a_held_group_is_learned_after_higher_trim_points() {
+        let mut known = StreamTrimPoints::default();
         let other = TrimmedGroup { feature_group: 1, sequence: 10 };
         let held = TrimmedGroup { feature_group: 2, sequence: 3 };
         for (trimmed_sequence, mut trimmed_groups) in [(2, vec![other]), (10, vec![other, held])] {
