@@ -1,9 +1,11 @@
 //! Repairs of queries for which DataFusion or delta-rs return a wrong answer, in both dialects.
 //!
-//! Each module says which version has which fault, and names the upstream issue if one is known. The file of the same
-//! name with the extension `slt` has queries with their right answers, and, after `onlyif bare`, the wrong answers of
-//! the engine without workarounds. The tests of `granary-query` run them. When an upgrade changes a wrong answer, that
-//! test fails: then remove the module, and move the other queries to `crates/query/tests/sql`.
+//! Each module says which version has which fault, and names the upstream issues that are known. These may cover only
+//! some of its faults, or be closed by a fix in a later version.
+//!
+//! The file of the same name with the extension `slt` has queries with their right answers, and, after `onlyif bare`,
+//! the wrong answers of the engine without workarounds. The tests of `granary-query` run them. When an upgrade changes
+//! a wrong answer, that test fails: then remove the module, and move the other queries to `crates/query/tests/sql`.
 //!
 //! The workarounds that change plans are listed in [`crate::rules`].
 

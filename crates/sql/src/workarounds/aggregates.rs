@@ -8,6 +8,8 @@
 //!
 //! These functions call DataFusion's functions, but convert the arguments to types for which those are correct
 //! ([`Encoding`]).
+//!
+//! Upstream: <https://github.com/apache/datafusion/issues/24432>.
 
 use std::fmt;
 use std::sync::Arc;

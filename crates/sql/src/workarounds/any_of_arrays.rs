@@ -2,6 +2,8 @@
 //!
 //! In DataFusion 55 it is false if there is no match, also if the array has a null. `ALL` is right, so this becomes
 //! `NOT (x <> ALL (array))`.
+//!
+//! Upstream: <https://github.com/apache/datafusion/issues/19288>.
 
 use datafusion::sql::sqlparser::ast::{BinaryOperator, Expr, Value};
 

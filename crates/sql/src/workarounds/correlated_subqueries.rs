@@ -6,6 +6,10 @@
 //! * An aggregate without `GROUP BY` has a row even if no row matches. It forgets that for `EXISTS`, `IN` and `HAVING`.
 //! * For `CAST(t AS date) = outer.day` it groups by `t`, so an outer row is repeated.
 //! * It confuses the columns of a subquery that have the same name.
+//!
+//! Upstream: <https://github.com/apache/datafusion/issues/24960>,
+//! <https://github.com/apache/datafusion/issues/25283>,
+//! <https://github.com/apache/datafusion/issues/25519>.
 
 use std::sync::Arc;
 

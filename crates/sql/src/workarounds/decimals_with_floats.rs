@@ -4,6 +4,8 @@
 //! and a `UNION` turn 1e-20 into 0, a decimal 0 is not less than 1e-20, and NaN is an error.
 //!
 //! A literal such as `123.45` is a double here. If it is cast to a decimal or compared with one, it keeps the digits that were written.
+//!
+//! Upstream: <https://github.com/apache/datafusion/issues/14272>.
 
 use std::sync::Arc;
 

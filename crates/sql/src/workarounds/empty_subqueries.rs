@@ -2,6 +2,8 @@
 //!
 //! DataFusion 55 takes such a subquery for never null if its column is never null, such as a constant or a count. `IS NULL` is then
 //! false, `coalesce` is left out, and a plain selection fails.
+//!
+//! Upstream: <https://github.com/apache/datafusion/issues/24513>.
 
 use arrow::compute::cast;
 use datafusion::common::config::ConfigOptions;

@@ -3,6 +3,9 @@
 //! In a physical plan, DataFusion 55 finds the columns of a pushed filter by their names, which have no table there. Above a
 //! join, `a.x <> b.x` can become `x <> x` in the scan of one table, and no row is left. A filter on the key of a semi join, such as
 //! `INTERSECT`, also goes to the other side, where the column of that name need not be the key.
+//!
+//! Upstream: <https://github.com/apache/datafusion/issues/25244>,
+//! <https://github.com/apache/datafusion/issues/25296>.
 
 use std::collections::HashSet;
 use std::sync::Arc;

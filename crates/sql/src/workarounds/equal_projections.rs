@@ -2,6 +2,8 @@
 //!
 //! DataFusion 55 leaves out a projection that equals the projection below it, so `n * 2 AS n` in two levels is computed once. With
 //! an alias between them, the columns that they use differ.
+//!
+//! Upstream: <https://github.com/apache/datafusion/pull/24686>.
 
 use datafusion::sql::sqlparser::ast::{Ident, SetExpr, TableAlias, TableFactor};
 

@@ -1,4 +1,6 @@
 //! Writes `FETCH FIRST n ROWS ONLY` as `LIMIT n`, because DataFusion 55 refuses the standard's clause.
+//!
+//! Upstream: <https://github.com/apache/datafusion/pull/18691>.
 
 use datafusion::error::{DataFusionError, Result};
 use datafusion::sql::parser::Statement;

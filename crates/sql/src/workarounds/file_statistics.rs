@@ -3,6 +3,9 @@
 //! Parquet's bounds leave NaN out, and writers leave out the bounds of long texts. DataFusion 55 still takes a column whose
 //! minimum equals its maximum for a constant, and does not read it. It also skips a row group whose only match is a NaN.
 //! The tables of feature groups have no NaN, and their statistics come from Delta's log.
+//!
+//! Upstream: <https://github.com/apache/datafusion/issues/15812>,
+//! <https://github.com/apache/datafusion/issues/25226>.
 
 use arrow::datatypes::Schema;
 use datafusion::common::config::{ConfigOptions, TableParquetOptions};

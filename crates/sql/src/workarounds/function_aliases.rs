@@ -2,6 +2,8 @@
 //!
 //! The session builder of DataFusion 55 copies the functions in random order, so that the alias of one function can replace
 //! another function: in half of the sessions `element_at` was `map_extract`, which takes no arrays.
+//!
+//! Upstream: <https://github.com/apache/datafusion/issues/23697>.
 
 use std::sync::Arc;
 

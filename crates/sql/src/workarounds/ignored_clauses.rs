@@ -1,6 +1,8 @@
 //! Handles clauses that the parser accepts and DataFusion 55 ignores, so that a query would silently return other rows.
 //!
 //! `TABLESAMPLE` becomes a filter, and the others are refused. Hints and locks change no row, and stay ignored.
+//!
+//! Upstream: <https://github.com/apache/datafusion/issues/13563>.
 
 use datafusion::error::{DataFusionError, Result};
 use datafusion::sql::parser::Statement;

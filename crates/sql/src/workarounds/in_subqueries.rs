@@ -2,6 +2,9 @@
 //!
 //! DataFusion 55 computes only whether there is a match, unless `NOT IN` is a whole condition of `WHERE`. So
 //! `n NOT IN (SELECT …) OR …` keeps rows that a null in the subquery excludes. It refuses both outside of conditions.
+//!
+//! Upstream: <https://github.com/apache/datafusion/issues/21309>,
+//! <https://github.com/apache/datafusion/issues/25340>.
 
 use std::sync::Arc;
 

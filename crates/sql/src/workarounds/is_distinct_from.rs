@@ -2,6 +2,8 @@
 //!
 //! sqlparser 0.62 takes the whole rest of the expression for the right side. `a IS DISTINCT FROM b AND c` then means
 //! `a IS DISTINCT FROM (b AND c)`.
+//!
+//! Upstream: <https://github.com/apache/datafusion/issues/23692>.
 
 use datafusion::sql::sqlparser::ast::Expr;
 use datafusion::sql::sqlparser::keywords::Keyword::{DISTINCT, FROM, IS, NOT};

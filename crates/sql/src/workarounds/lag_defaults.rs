@@ -2,6 +2,8 @@
 //!
 //! DataFusion 55 takes only a literal for the default, and casts it to the type of the value, so that 0.5 becomes 0.
 //! `lag(x, 1, d) OVER w` becomes `CASE WHEN lag(1, 1) OVER w IS NOT NULL THEN lag(x, 1) OVER w ELSE d END`.
+//!
+//! Upstream: <https://github.com/apache/datafusion/issues/22082>.
 
 use datafusion::common::{Result, plan_err};
 use datafusion::sql::parser::Statement;

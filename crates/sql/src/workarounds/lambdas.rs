@@ -3,6 +3,8 @@
 //! DataFusion 55 gives a lambda's variable the index after the last column of its input, and keeps that index when it moves the
 //! call to a wider input. The lambda then fails, or reads a column in place of its variable. Inside of the function the call has
 //! an input of its own, which no optimization changes.
+//!
+//! Upstream: <https://github.com/apache/datafusion/issues/24372>.
 
 use std::cell::LazyCell;
 use std::sync::Arc;

@@ -3,6 +3,8 @@
 //! DataFusion 55 plans it as a lateral subquery over one empty row, and cannot execute that. This analyzer rule puts the left
 //! side of the join in place of the empty row. DataFusion also lacks `WITH ORDINALITY` and `UNNEST` of a map, so
 //! [`add_arrays`] writes these as further arrays.
+//!
+//! Upstream: <https://github.com/apache/datafusion/issues/10048>.
 
 use std::sync::Arc;
 

@@ -7,6 +7,8 @@
 //! * A key of `ROLLUP` stays constant or sorted although the totals add nulls to it.
 //! * It takes a join of two sorted sides for sorted by the keys of both, also if the first keys have ties.
 //! * A window that is partitioned by a cast of a sorted column gets no sort, and then fails.
+//!
+//! Upstream: <https://github.com/apache/datafusion/issues/25052>.
 
 use std::fmt;
 use std::sync::Arc;

@@ -4,6 +4,8 @@
 //! So `n IN (1, 3) AND n NOT IN (m, 5)` keeps 3 although `m` is 3, and `n NOT IN (1) OR n NOT IN (2)` is true for null. This
 //! analyzer rule passes a list through a function that changes nothing, unless the list may be merged: it has only constants,
 //! and stands in a condition where null and false mean the same. Such lists still skip files.
+//!
+//! Upstream: <https://github.com/apache/datafusion/pull/24258>.
 
 use std::sync::{Arc, LazyLock};
 

@@ -3,6 +3,8 @@
 //! DataFusion 55 computes an exclusive or for `^`, even of doubles, where PostgreSQL and DuckDB compute a power. sqlparser 0.62
 //! reads `1_000` as 1 with the alias `_000`, `0b11` as 0, and `0x10` as a binary value. A `float` of DataFusion has 32 bits, which cannot hold
 //! a time in seconds; that of PostgreSQL has 64.
+//!
+//! Upstream: <https://github.com/apache/datafusion/issues/22252>.
 
 use datafusion::sql::sqlparser::ast::{DataType, ExactNumberInfo, Expr};
 use datafusion::sql::sqlparser::parser::{Parser, ParserError};

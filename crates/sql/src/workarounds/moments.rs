@@ -4,6 +4,8 @@
 //! mean when they merge partial results. The deviation of a constant is then not 0, and a slope is 1e17 instead of null.
 //!
 //! Here rows and partial results are added by the formula of Chan, Golub and LeVeque (1979), which leaves an equal mean as it is.
+//!
+//! Upstream: <https://github.com/apache/datafusion/pull/24953>.
 
 use std::sync::Arc;
 

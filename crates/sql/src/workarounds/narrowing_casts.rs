@@ -2,6 +2,9 @@
 //!
 //! DataFusion 55 turns `CAST(x AS t) = 3` into `x = 3` if the constant fits the type of `x`. That is wrong if the cast rounds
 //! `x`, or if `TRY_CAST` makes it null. It also takes the times of day of sorted timestamps for sorted.
+//!
+//! Upstream: <https://github.com/apache/datafusion/issues/23095>,
+//! <https://github.com/apache/datafusion/issues/24702>.
 
 use arrow::compute::{CastOptions, cast_with_options};
 use arrow::datatypes::DataType;

@@ -5,6 +5,9 @@
 //! the other partitions. The join only does this if it may create temporary files.
 //!
 //! The refusal is tested in `tests/e2e/access/test_query_sharing.py`.
+//!
+//! Upstream: <https://github.com/apache/datafusion/issues/22641>,
+//! <https://github.com/apache/datafusion/issues/24676>.
 
 use std::sync::Arc;
 

@@ -2,6 +2,8 @@
 //!
 //! It takes the pattern of `SIMILAR TO` for a regular expression, in which `%` is no wildcard. So `SIMILAR TO` is refused. It
 //! also makes `x ~ '.*'` false for null, so that pattern is written in another way.
+//!
+//! Upstream: <https://github.com/apache/datafusion/issues/22263>.
 
 use datafusion::common::{Result, plan_err};
 use datafusion::sql::parser::Statement;

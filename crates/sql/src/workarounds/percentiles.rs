@@ -2,6 +2,8 @@
 //!
 //! DataFusion 55 cuts the weight of its interpolation to six digits, so the 0.7 percentile of 0, 0, 0 and 1,000,000 is 99,999.
 //! A call becomes a function of `array_agg`. Both keep all values of a group in memory.
+//!
+//! Upstream: <https://github.com/apache/datafusion/issues/25266>.
 
 use std::sync::Arc;
 

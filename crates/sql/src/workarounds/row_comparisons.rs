@@ -2,6 +2,8 @@
 //!
 //! DataFusion 55 compares `(a, b)` as a struct, in which a null equals a null and is less than every value. A hash join on such
 //! structs also loses rows. `(a, b) < (x, y)` becomes `a < x OR (a = x AND b < y)`.
+//!
+//! Upstream: <https://github.com/apache/datafusion/pull/21054>.
 
 use datafusion::common::{Result, plan_err};
 use datafusion::sql::parser::Statement;

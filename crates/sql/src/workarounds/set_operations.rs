@@ -2,6 +2,9 @@
 //!
 //! DataFusion 55 plans them as an anti join and a semi join, which keep all copies of a row or none. This analyzer rule
 //! numbers the copies on both sides, and joins on that number too.
+//!
+//! Upstream: <https://github.com/apache/datafusion/issues/12955>,
+//! <https://github.com/apache/datafusion/issues/12956>.
 
 use std::sync::Arc;
 

@@ -2,6 +2,8 @@
 //!
 //! DataFusion 55 computes such aggregates in two steps. The sum of the partial sums has ten more digits than the plan above
 //! expects, and a comparison of it fails.
+//!
+//! Upstream: <https://github.com/apache/datafusion/issues/17699>.
 
 use datafusion::logical_expr::{Expr, ExprSchemable, LogicalPlan};
 

@@ -2,6 +2,8 @@
 //!
 //! DataFusion 55 notes that the keys of `GROUP BY` are unique, and still believes so after a join, `UNNEST` or `ROLLUP` has repeated
 //! them. It then leaves out a `DISTINCT`, adds keys to a later `GROUP BY`, and gives a window a frame without the ties of a row.
+//!
+//! Upstream: <https://github.com/apache/datafusion/issues/23626>.
 
 use std::sync::Arc;
 

@@ -2,6 +2,8 @@
 //!
 //! DataFusion 55 takes a key of `GROUP BY` for unique even after `unnest` has repeated its rows. It then drops a `DISTINCT`,
 //! and keys of later sorts and groupings. This analyzer rule passes such columns through a function that changes nothing.
+//!
+//! Upstream: <https://github.com/apache/datafusion/pull/24787>.
 
 use std::sync::Arc;
 

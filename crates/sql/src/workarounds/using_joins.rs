@@ -6,6 +6,8 @@
 //!
 //! `SELECT * FROM a FULL JOIN b USING (id) WHERE id > 3` becomes
 //! `SELECT coalesce(a.id, b.id) AS id, a.x, b.y FROM a FULL JOIN b ON a.id = b.id WHERE coalesce(a.id, b.id) > 3`.
+//!
+//! Upstream: <https://github.com/apache/datafusion/issues/22881>.
 
 use datafusion::common::{Column as ColumnName, Result, SchemaError, plan_datafusion_err, plan_err, schema_err};
 use datafusion::sql::sqlparser::ast::{

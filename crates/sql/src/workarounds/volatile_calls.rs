@@ -4,6 +4,9 @@
 //! of the newest version of each record would then be the newest versions in a sample. It also simplifies
 //! `floor(4 * random()) = 1` and `BETWEEN` to two comparisons, which each get another number. It does neither with a column
 //! that a volatile function computes. So this analyzer rule computes such calls as columns.
+//!
+//! Upstream: <https://github.com/apache/datafusion/issues/25415>,
+//! <https://github.com/apache/datafusion/issues/25457>.
 
 use std::sync::Arc;
 
