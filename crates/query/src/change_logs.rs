@@ -77,7 +77,8 @@ pub(crate) struct Chunk {
     read_at: Instant,
 }
 
-/// Events that were read for another version of their group must be read again, because they may have dropped or purged values.
+/// Events that were read for another version of their group must be read again, because they may have dropped or purged
+/// values.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct GroupVersion {
     pub(crate) schema: SchemaVersion,
@@ -100,7 +101,8 @@ pub(crate) struct Progress {
     /// All further events have later stamps.
     #[prost(uint64, tag = "2")]
     pub(crate) stamp: u64,
-    /// The subscriber misses nothing if the table loses rows that were written up to this time, in microseconds since the Unix epoch.
+    /// The subscriber misses nothing if the table loses rows that were written up to this time, in microseconds since
+    /// the Unix epoch.
     #[prost(int64, tag = "3")]
     pub(crate) complete_until_us: i64,
 }

@@ -1,7 +1,7 @@
 //! `Subscribe`: streams the events of a feature group (`docs/internals/adr/0059-subscriptions.md`).
 //!
-//! Recent events come from the [change logs](crate::change_logs), and events that are trimmed come from the table. The subscriber keeps its position, so no
-//! process keeps anything for a subscriber that is slow or gone.
+//! Recent events come from the [change logs](crate::change_logs), and events that are trimmed come from the table. The
+//! subscriber keeps its position, so no process keeps anything for a subscriber that is slow or gone.
 //!
 //! * `position` says which events a subscriber has.
 //! * `history` reads the table.

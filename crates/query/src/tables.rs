@@ -6,7 +6,8 @@
 //! [`information_schema`] lists tables and columns. [`permitted_columns`] removes what a caller may not read.
 //! [`valid_rows`] leaves out reverted events and outdated markers. [`event_table`] has each event once, with the help of
 //! [`rewritten_events`].
-//! [`time_travel`] finds the earlier versions that a statement asks for, [`table_name`] names them, and [`version_list`] lists them.
+//! [`time_travel`] finds the earlier versions that a statement asks for, [`table_name`] names them, and
+//! [`version_list`] lists them.
 
 pub(crate) mod catalog;
 mod checked_imports;

@@ -1,4 +1,4 @@
-//! The session state of each dialect: its options, functions, planners and [rules](crate::rules).
+//! The session state of each dialect: its options, functions, planners and [`rules`].
 
 use std::sync::Arc;
 

@@ -92,7 +92,8 @@ pub enum Error {
         /// The row's cut-off.
         cut_off: EventTime,
     },
-    /// The features of a row depend on which of several imported rows is taken, or on values that another program has replaced.
+    /// The features of a row depend on which of several imported rows is taken, or on values that another program has
+    /// replaced.
     #[error(transparent)]
     Undecidable(granary_offline_store::Error),
     /// The history has rows that an offline table cannot have.

@@ -159,7 +159,7 @@ fn convert_field(context: &SessionContext, text: Expr, kind: &DataType, format: 
     when(text.not_eq(lit("")), parsed).end()
 }
 
-/// Calls one of the functions in [`super::functions`].
+/// Calls one of the functions in [`granary_sql::functions`].
 fn call(context: &SessionContext, name: &str, arguments: Vec<Expr>) -> Result<Expr> {
     match context.state().scalar_functions().get(name) {
         Some(function) => Ok(function.call(arguments)),

@@ -1,12 +1,12 @@
 //! Functions that give casts the semantics of Trino.
 //!
-//! * `CAST(x AS varchar)` is rewritten to the function [`VARCHAR`], because Trino formats numbers, times and intervals
+//! * `CAST(x AS varchar)` is rewritten to the function `VARCHAR`, because Trino formats numbers, times and intervals
 //!   differently.
 //! * Other casts stay casts, but their value is wrapped in the function [`CASTABLE`]. It rounds floats that become
 //!   integers, which DataFusion truncates, and refuses casts of numbers to times, which Trino does not allow.
-//! * [`WHOLE_ARRAY`] marks a `TRY_CAST` that gives null for an array with a bad element, and not only for that element.
-//! * [`JOINABLE`] formats the elements for `array_join` as a cast does.
-//! * [`NAMED_CAST`] adds a cast to the name of its column.
+//! * `WHOLE_ARRAY` marks a `TRY_CAST` that gives null for an array with a bad element, and not only for that element.
+//! * `JOINABLE` formats the elements for `array_join` as a cast does.
+//! * `NAMED_CAST` adds a cast to the name of its column.
 
 use std::fmt::Write;
 use std::sync::Arc;

@@ -1,6 +1,6 @@
 //! Functions of dates and times that DataFusion lacks or defines differently: parts, arithmetic and truncation.
 //!
-//! All times are in UTC. Functions that parse or format times are in [`super::date_formats`].
+//! All times are in UTC. Functions that parse or format times are in `date_formats`.
 
 use std::sync::Arc;
 

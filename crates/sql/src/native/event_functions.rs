@@ -1,5 +1,5 @@
-//! Supports `events(group)` and `latest(group)` after `FROM`, by giving these tables their
-//! names.
+//! Supports `events(group)` and `latest(group)` after `FROM`, by giving these tables the names
+//! `group$events` and `group$latest`.
 
 use datafusion::common::plan_err;
 use datafusion::error::Result;

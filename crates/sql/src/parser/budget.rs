@@ -1,4 +1,5 @@
-//! Counts the steps and the depth of a parser, and unwinds the parser when either is used up. `parse_bounded` catches the unwinding.
+//! Counts the steps and the depth of a parser, and unwinds the parser when either is used up. `parse_bounded` catches
+//! the unwinding.
 
 use std::cell::Cell;
 use std::panic::resume_unwind;

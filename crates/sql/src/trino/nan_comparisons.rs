@@ -1,7 +1,8 @@
 //! Makes `IN`, `ANY`, `ALL`, `CASE x WHEN`, `nullif` and the searches in arrays compare NaN as `=` and `<` do in Trino.
 //!
 //! DataFusion, like DuckDB, takes NaN for equal to itself and greater than all numbers there. All NaNs are the highest value after
-//! [`float_keys`](crate::workarounds::float_keys). So the NaNs of one side become the lowest value: on the side that should be the greater.
+//! [`float_keys`](crate::workarounds::float_keys). So the NaNs of one side become the lowest value: on the side that
+//! should be the greater.
 
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::Transformed;

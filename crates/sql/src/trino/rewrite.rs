@@ -1,7 +1,7 @@
 //! Translates statements from Trino's SQL to DataFusion's.
 //!
-//! The parser is sqlparser's with a small change of its [dialect](crate::parser::dialect), so it does not know all of Trino's syntax, and
-//! DataFusion understands some expressions differently. The translation has two steps:
+//! The parser is sqlparser's with a small change of its [dialect](crate::parser), so it does not know all of Trino's
+//! syntax, and DataFusion understands some expressions differently. The translation has two steps:
 //!
 //! 1. [`tokens`] changes what the parser would refuse, and converts all names to lower case. Names are lower case in
 //!    the AWS data catalog, and Trino ignores their case even if they are quoted.
