@@ -14,9 +14,9 @@ use datafusion::physical_plan::ExecutionPlan;
 use futures::future::BoxFuture;
 use granary_auth::HiddenFeatures;
 use granary_offline_store::arrow_schema;
+use granary_sql::hidden_columns;
 use granary_types::FeatureGroup;
 
-use super::file_columns;
 use crate::type_erased::scan_by_plan_scan;
 
 /// Some columns of a table.
@@ -39,7 +39,7 @@ impl PermittedColumns {
         let known = arrow_schema(group);
         let mut permitted: HashSet<&str> = known.fields().iter().map(|field| field.name().as_str()).collect();
         permitted.retain(|name| group.schema.by_name(name).is_none_or(|feature| !hidden.contains(feature.ordinal)));
-        Self::only(table, |name| permitted.contains(name) || file_columns::is_hidden(name))
+        Self::only(table, |name| permitted.contains(name) || hidden_columns::is_hidden(name))
     }
 
     /// Keeps some columns; `None` if these are all.

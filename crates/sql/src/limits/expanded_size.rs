@@ -38,7 +38,7 @@ const COALESCING_FUNCTIONS: [&str; 3] = ["coalesce", "nvl", "ifnull"];
 ///
 /// # Errors
 /// For a statement that would become too large, or has too many grouping sets or joins.
-pub(super) fn check_statement(statement: &mut Statement) -> Result<()> {
+pub(crate) fn check_statement(statement: &mut Statement) -> Result<()> {
     let StatementSize { written, largest, grouping_sets, joined_tables, .. } = StatementSize::of(statement);
     if joined_tables > JOINED_TABLES_MAX {
         return plan_err!("a FROM joins at most {JOINED_TABLES_MAX} tables, got {joined_tables}");
