@@ -14,6 +14,8 @@ use granary_auth::{Action, Caller};
 use granary_offline_store::{Mentions, RunLog};
 use granary_runtime::Runtime;
 use granary_shard_client::ReplicaClient;
+use granary_sql::cancellation::Cancellation;
+use granary_sql::refusals::local_times::InputZone;
 use granary_statistics::ProfileOptions;
 use granary_types::{ApiError, FeatureGroup, FeatureGroupId, StreamId};
 use granary_views::{Source, SourceTable};
@@ -21,17 +23,17 @@ use granary_views::{Source, SourceTable};
 use super::Inner;
 use super::table_history::TableHistory;
 use super::training_sets::saved::reads_group;
+use crate::Error;
 use crate::joins::{JoinPlan, JoinedGroup, PointInTimeJoinExec, SeenFiles, ViewTable};
 use crate::spool::{Spool, SpooledRows, TemporaryFile};
+use crate::sql::Session;
 use crate::sql::scheduled_runs::{RunQueries, run_log, stored_rows};
-use crate::sql::tables::open_tables::Scannable;
-use crate::sql::{Cancellation, Session};
-use crate::{Error, InputZone};
+use crate::tables::open_tables::Scannable;
 
 /// A handle of a query service for jobs. Its calls take no permit, have no deadline, and check no permission unless they
 /// take a caller. All of them return the errors of the object store and of the nodes. Cheap to clone.
 #[derive(Debug, Clone)]
-pub struct QueryHandle(pub(super) Arc<Inner>);
+pub struct QueryHandle(pub(crate) Arc<Inner>);
 
 impl QueryHandle {
     /// The runtime whose threads are for long computations.
@@ -45,7 +47,7 @@ impl QueryHandle {
 
     /// Calls the replicas of shards.
     pub fn replicas(&self) -> &ReplicaClient {
-        &self.0.watermarks.replicas
+        &self.0.trim_points.replicas
     }
 
     /// Checks that the nodes and the warehouse belong to the cluster of this process's catalog (ID-1).
@@ -70,7 +72,7 @@ impl QueryHandle {
 
     /// The last trimmed event of a group in each stream that has one. The group's table must have reached them.
     pub async fn trimmed_events(&self, group: FeatureGroupId) -> Result<Vec<(StreamId, u64)>, ApiError> {
-        self.0.watermarks.current(group).await
+        self.0.trim_points.current(group).await
     }
 
     /// Turns an error about a missing file into `Unavailable`, if a vacuum or a purge has deleted the file meanwhile.
@@ -177,16 +179,6 @@ impl QueryHandle {
     /// Brings the stored statistics of a group up to date with its table.
     pub fn update_statistics<'a>(&'a self, group: &'a Arc<FeatureGroup>) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move { self.0.profile_of(group, ProfileOptions::default()).await.map(drop) })
-    }
-
-    /// Measures the skew of all services that are logged, at regular intervals, and exports it as metrics. Never ends.
-    pub fn monitor_skew(&self) -> BoxFuture<'static, ()> {
-        Arc::clone(&self.0).monitor_skew()
-    }
-
-    /// Stores the counts of who uses which group in the warehouse, at regular intervals. Never ends.
-    pub fn keep_storing_usage(&self, meters: Arc<granary_quotas::Meters>) -> BoxFuture<'static, ()> {
-        Arc::clone(&self.0).keep_storing_usage(meters)
     }
 
     /// Deletes the labels of the saved training sets that read a group and cannot be rebuilt.

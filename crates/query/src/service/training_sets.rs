@@ -16,6 +16,7 @@ use granary_proto::v1::{
     PointInTimeJoinRequest, SaveOptions, SavedTrainingSet, ServiceStatement, TrainingSetOptions, TrainingSetRequest,
 };
 use granary_runtime::trace;
+use granary_sql::cancellation::Cancellation;
 use granary_types::ApiError;
 use tonic::Streaming;
 
@@ -27,7 +28,7 @@ use crate::joins::{
     note_uses, statement_of,
 };
 use crate::spool::{Spool, SpooledRows, decode, next_message};
-use crate::sql::{Cancellation, Session};
+use crate::sql::Session;
 
 /// A join whose feature groups were found, and may be read.
 pub(super) struct PreparedJoin {
@@ -44,7 +45,7 @@ pub(super) struct PreparedJoin {
 
 impl Inner {
     /// Joins features to the rows of a query.
-    pub(super) fn point_in_time_join(
+    pub(crate) fn point_in_time_join(
         self: Arc<Self>,
         caller: Caller,
         request: PointInTimeJoinRequest,
@@ -91,7 +92,7 @@ impl Inner {
     }
 
     /// Receives all rows, joins the features, and returns the rows in the same order.
-    pub(super) fn training_set(
+    pub(crate) fn training_set(
         self: Arc<Self>,
         caller: Caller,
         mut messages: Streaming<TrainingSetRequest>,

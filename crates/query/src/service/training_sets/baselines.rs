@@ -21,7 +21,7 @@ use crate::Error;
 use crate::service::Inner;
 
 impl Inner {
-    pub(in crate::service) fn set_baseline(
+    pub(crate) fn set_baseline(
         self: Arc<Self>,
         caller: Caller,
         request: SetBaselineRequest,
@@ -51,7 +51,7 @@ impl Inner {
             baseline,
         };
         let nodes: Vec<_> =
-            catalog.nodes().iter().filter_map(|node| self.watermarks.replicas.channel(&node.address).ok()).collect();
+            catalog.nodes().iter().filter_map(|node| self.trim_points.replicas.channel(&node.address).ok()).collect();
         let service = match granary_catalog::propose(
             &self.runtime,
             &nodes,

@@ -18,6 +18,7 @@ use granary_proto::v1::{
     JoinedFeatureGroup, ListTrainingSetsResponse, PinTrainingSetRequest, SaveOptions, SavedTrainingSet,
     TrainingSetOptions,
 };
+use granary_sql::cancellation::Cancellation;
 use granary_statistics::StatisticsStore;
 use granary_types::names::{check_path_name, other_case_exists};
 use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId, FeatureGroupStatus};
@@ -30,7 +31,7 @@ use crate::Error;
 use crate::joins::JoinPlan;
 use crate::service::{Inner, QueryFuture, ResponseSender};
 use crate::spool::SpooledRows;
-use crate::sql::{Cancellation, Session};
+use crate::sql::Session;
 
 const DIRECTORY: &str = "training-sets";
 /// The most saved sets.
@@ -164,7 +165,7 @@ impl Inner {
         let catalog = Arc::clone(&self.catalog.borrow());
         let Some(mut change) = catalog.warehouse.as_ref().map(|recorded| recorded.change()) else { return Ok(()) };
         change.training_sets.insert(set.name.to_ascii_lowercase(), set.created_at_ms);
-        let nodes = catalog.nodes().iter().filter_map(|node| self.watermarks.replicas.channel(&node.address).ok());
+        let nodes = catalog.nodes().iter().filter_map(|node| self.trim_points.replicas.channel(&node.address).ok());
         Ok(set_warehouse(&self.runtime, &nodes.collect::<Vec<_>>(), change).await?)
     }
 
@@ -203,7 +204,7 @@ impl Inner {
     }
 
     /// The sets of [`Self::visible_sets`], which say whether they can be rebuilt.
-    pub(in crate::service) fn list_training_sets(
+    pub(crate) fn list_training_sets(
         self: Arc<Self>,
         caller: Caller,
     ) -> BoxFuture<'static, Result<ListTrainingSetsResponse, Error>> {
@@ -234,7 +235,7 @@ impl Inner {
     }
 
     /// The sets that the caller created, and those of whose groups it may read the history, the newest first.
-    pub(in crate::service) async fn visible_sets(&self, caller: &Caller) -> Result<Vec<SavedTrainingSet>, Error> {
+    pub(crate) async fn visible_sets(&self, caller: &Caller) -> Result<Vec<SavedTrainingSet>, Error> {
         let mut sets = Vec::new();
         for mut set in self.all_sets().await? {
             if !is_owner(caller, &set)? {
@@ -297,7 +298,7 @@ impl Inner {
     }
 
     /// Joins the stored labels with the stored versions. The caller's present permissions apply.
-    pub(in crate::service) fn rebuild(
+    pub(crate) fn rebuild(
         self: Arc<Self>,
         caller: Caller,
         name: String,
@@ -322,7 +323,7 @@ impl Inner {
         })
     }
 
-    pub(in crate::service) fn pin_training_set(
+    pub(crate) fn pin_training_set(
         self: Arc<Self>,
         caller: Caller,
         request: PinTrainingSetRequest,
@@ -338,7 +339,7 @@ impl Inner {
         })
     }
 
-    pub(in crate::service) fn delete_training_set(
+    pub(crate) fn delete_training_set(
         self: Arc<Self>,
         caller: Caller,
         name: String,
