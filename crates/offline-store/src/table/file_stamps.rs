@@ -59,8 +59,8 @@ impl OfflineTable {
         Ok(self.import_stamps.get_or_init(|| Arc::new(stamps)).clone())
     }
 
-    /// The time to live of the rows of other programs, in seconds, by the paths of [`Self::import_stamps`]. A file whose
-    /// rows never expire is left out.
+    /// The time to live of the rows of other programs, in seconds, by the paths of [`Self::import_stamps`]. A file
+    /// whose rows never expire is left out.
     ///
     /// # Errors
     /// [`Error::Table`].
@@ -73,8 +73,8 @@ impl OfflineTable {
         Ok(imported.filter_map(with_ttl).collect())
     }
 
-    /// The markers that the files of the loaded version may have, one summary for each file that may have any. A file that
-    /// another program has committed, and that no scan has tagged yet, is read once for each handle.
+    /// The markers that the files of the loaded version may have, one summary for each file that may have any. A file
+    /// that another program has committed, and that no scan has tagged yet, is read once for each handle.
     ///
     /// # Errors
     /// Those of [`Self::check_other_writers`].
