@@ -21,7 +21,7 @@ pub enum Invariant {
     /// CP-1: the committed rows are the events of the change log up to the committed offset, each exactly once.
     CommittedOnce,
     /// CP-2: watermarks derive from committed offsets only, and never decrease.
-    WatermarkMonotone,
+    OffsetsMonotone,
     /// PIT-1: a point-in-time join sees nothing from after its cut-off.
     NothingAfterCutOff,
     /// PIT-2: a point-in-time join returns the newest record as of its cut-off.
@@ -58,7 +58,7 @@ impl Invariant {
         Self::DenseSequence,
         Self::TrimAfterCommit,
         Self::CommittedOnce,
-        Self::WatermarkMonotone,
+        Self::OffsetsMonotone,
         Self::NothingAfterCutOff,
         Self::NothingNewerLeftOut,
         Self::TrainingEqualsServing,
@@ -82,7 +82,7 @@ impl Invariant {
             Self::DenseSequence => "CL-2",
             Self::TrimAfterCommit => "CL-3",
             Self::CommittedOnce => "CP-1",
-            Self::WatermarkMonotone => "CP-2",
+            Self::OffsetsMonotone => "CP-2",
             Self::NothingAfterCutOff => "PIT-1",
             Self::NothingNewerLeftOut => "PIT-2",
             Self::TrainingEqualsServing => "TS-1",

@@ -54,7 +54,7 @@ def test_space_comes_back_and_nothing_forgotten_is_served(tmp_path):
         wait_until(lambda: on_disk() < 3 * 750_000, 120, "the files shrink")
 
         set_ttl(10_000, "Weeks")
-        with pytest.raises(ClientError, match="later time, which is 2024-01-03"):
+        with pytest.raises(ClientError, match="watermark, which is 2024-01-03"):
             # The last sweep may not have reached this cell yet. Until then the put loses against the delete.
             wait_until(lambda: put("soft"), 60, "the put is refused")
         load([f"{user},{day(1)},2," for user in ["soft", "online-only", "hard", "new", *range(20)]])

@@ -169,7 +169,7 @@ impl<'a> BulkWriter<'a> {
             let (shards, newer) = (self.by_shard(slots.clone())?.into_iter(), [later, endings.as_ref()]);
             let calls = shards.map(|(shard, slots)| self.write_shard(shard, slots, rows, newer)).collect();
             let written = self.run_all(calls).await;
-            let is_in_doubt = self.last_replies.lock().values().any(|reply| reply.status() == Status::BeforeFloor);
+            let is_in_doubt = self.last_replies.lock().values().any(|reply| reply.status() == Status::BeforeWatermark);
             if !is_in_doubt || reads == ENDINGS_READS_MAX {
                 *self.endings.lock() = endings;
                 return Ok(written?.into_iter().sum());
@@ -370,7 +370,7 @@ impl<'a> BulkWriter<'a> {
             Ok(Status::Applied) => Ok(reply),
             Ok(Status::ReadOnly) => Err(read_only_error()),
             Ok(Status::GroupDeleted) => Err(deleted()),
-            Ok(Status::BeforeFloor) => {
+            Ok(Status::BeforeWatermark) => {
                 let message = "the shards forget deletes faster than the load reads them from the history: raise \
                                node.deleted_key_retention";
                 Err(ApiError::new(ErrorKind::Conflict, message))

@@ -104,7 +104,7 @@ impl OfflineTable {
             let now = transactions.get(&stream.to_string()).and_then(|version| version.try_into().ok()).unwrap_or(0);
             let before = self.read_offsets.entry(*stream).or_default();
             let detail = || format!("offset of stream {stream} went from {before} to {now}");
-            if !check(Invariant::WatermarkMonotone, now >= *before, detail) {
+            if !check(Invariant::OffsetsMonotone, now >= *before, detail) {
                 return Err(Error::OffsetRetreated { stream: stream.to_string(), from: *before, to: now });
             }
             *before = now;

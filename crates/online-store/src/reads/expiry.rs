@@ -131,7 +131,7 @@ impl ShardStore {
 }
 
 impl Horizon {
-    /// Keeps the floor behind the writes that the group is known to get, so that these are not refused.
+    /// Keeps the watermark behind the writes that the group is known to get, so that these are not refused.
     /// `None` if the group has too few cells to forget.
     fn of(cells: &GroupCells, group: SweptGroup, settings: SweepSettings, now_seconds: u64) -> Option<Self> {
         let kept = if group.has_history { cells.online_only_deletes } else { 0 };

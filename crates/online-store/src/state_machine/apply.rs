@@ -161,7 +161,7 @@ impl Apply<'_> {
             // The write only goes to the offline store.
             None => (Status::Superseded, None),
         };
-        if matches!(status, Status::StaleHardDelete | Status::BeforeFloor) {
+        if matches!(status, Status::StaleHardDelete | Status::BeforeWatermark) {
             return Ok(outcome(status, 0, 0).with_newer(newer));
         }
         self.remember(&write, message.source, stamp);
@@ -251,7 +251,7 @@ impl Apply<'_> {
         let old = stored.as_ref().map(|stored| StoredCell::decode(&key, stored)).transpose()?;
         let old = old.unwrap_or_else(|| self.control.groups.empty_cell(write.group));
         let version = Version { event_time: write.event_time, stamp };
-        let (floor, old_deletes) = (self.control.groups.floor(write.group), Vec::from_iter(old.hard_deletes()));
+        let (watermark, old_deletes) = (self.control.groups.watermark(write.group), Vec::from_iter(old.hard_deletes()));
         let mut new = match (write.kind, revert) {
             (WriteKind::Expiry { .. }, _) if old.cell.live().is_none() => return Ok((Status::Applied, None)),
             (WriteKind::Expiry { .. }, _) => old.expire(stamp),
@@ -265,9 +265,9 @@ impl Apply<'_> {
             }
             // After a delete or an expired put the record is absent, whatever was forgotten.
             (WriteKind::Put, None)
-                if is_in_doubt(version, &old, floor) && !is_expired(write.event_time, &write.row, now.0) =>
+                if is_in_doubt(version, &old, watermark) && !is_expired(write.event_time, &write.row, now.0) =>
             {
-                return Ok((Status::BeforeFloor, floor));
+                return Ok((Status::BeforeWatermark, watermark));
             }
             (WriteKind::Put | WriteKind::Update { .. }, None) => old.write(version, Some(write.row.clone())),
             (WriteKind::SoftDelete, None) => old.write(version, None),
@@ -384,10 +384,10 @@ impl Apply<'_> {
 
 /// Whether a forgotten version of a record may outrank a new version. The cell of an absent record may be from after the
 /// forgetting, so it proves nothing unless a revert or a hard delete has replaced all earlier versions.
-pub(super) fn is_in_doubt(new: Version, old: &StoredCell, floor: Option<EventTime>) -> bool {
+pub(super) fn is_in_doubt(new: Version, old: &StoredCell, watermark: Option<EventTime>) -> bool {
     let is_absent =
         |it: &Versioned<Bytes>| it.value.as_ref().is_none_or(|row| is_expired(it.version.event_time, row, new.stamp.0));
-    floor > old.delete_time.max(Some(new.event_time))
+    watermark > old.delete_time.max(Some(new.event_time))
         && !old.is_reverted
         && old.cell.latest.as_ref().is_none_or(is_absent)
 }

@@ -1,6 +1,6 @@
 //! A summary of the cells of each feature group (`docs/internals/adr/0050-dead-cells.md`).
 //!
-//! It tells the leader without a scan which groups have something to sweep. And it has the floor that takes the place
+//! It tells the leader without a scan which groups have something to sweep. And it has the watermark that takes the place
 //! of the dead cells which the shard has forgotten.
 
 use std::collections::BTreeMap;
@@ -63,15 +63,16 @@ impl CellsByGroup {
         self.0.retain(|group, _| is_kept(*group));
     }
 
-    /// Takes the highest floors and maxima of the shards whose cells a restore has brought.
+    /// Takes the highest watermarks and maxima of the shards whose cells a restore has brought.
     pub(crate) fn inherit(&mut self, earlier: &[GroupCells]) {
         // A restored cell is no new record, and its age is no lateness.
         self.0.values_mut().for_each(|group| group.lateness = None);
         for old in earlier {
             let group = self.of(FeatureGroupId(old.feature_group));
-            (group.floor, group.floor_nanos) = (group.floor, group.floor_nanos).max((old.floor, old.floor_nanos));
-            raise_delete_floor(group, delete_floor_of(old));
-            group.online_only_floor = group.online_only_floor.max(old.online_only_floor);
+            (group.watermark, group.watermark_nanos) =
+                (group.watermark, group.watermark_nanos).max((old.watermark, old.watermark_nanos));
+            raise_delete_watermark(group, delete_watermark_of(old));
+            group.online_only_watermark = group.online_only_watermark.max(old.online_only_watermark);
             group.one_store_event_us = group.one_store_event_us.max(old.one_store_event_us);
             group.one_store_stamp = group.one_store_stamp.max(old.one_store_stamp);
             group.forgotten_stamp = group.forgotten_stamp.max(old.forgotten_stamp);
@@ -82,19 +83,19 @@ impl CellsByGroup {
         }
     }
 
-    /// Raises the floor past a dead cell.
+    /// Raises the watermark past a dead cell.
     pub(crate) fn forget(&mut self, key: &[u8], dead: &StoredCell) {
         let (group, version) = (self.of(cell::group_id(key)), dead.cell.latest.as_ref().map(|latest| latest.version));
-        if let Some(time) = floor_of(group).max(version.map(|version| version.event_time)) {
-            (group.floor, group.floor_nanos) = (Some(time.seconds()), time.subsec_nanos());
+        if let Some(time) = watermark_of(group).max(version.map(|version| version.event_time)) {
+            (group.watermark, group.watermark_nanos) = (Some(time.seconds()), time.subsec_nanos());
         }
         let changed_at = version.map(|version| version.stamp).max(dead.cell.reset).unwrap_or_default();
         let time = version.map(|version| version.event_time).max(dead.newest_delete_time());
         group.forgotten_stamp = group.forgotten_stamp.max(changed_at.0);
         group.forgotten_time = group.forgotten_time.max(time.map_or(0, EventTime::seconds));
-        raise_delete_floor(group, dead.newest_possible_delete_time());
+        raise_delete_watermark(group, dead.newest_possible_delete_time());
         if dead.is_online_only {
-            group.online_only_floor = group.online_only_floor.max(time.map(EventTime::seconds));
+            group.online_only_watermark = group.online_only_watermark.max(time.map(EventTime::seconds));
             let event_time = time.unwrap_or(EventTime::MIN);
             self.add_one_store_write(cell::group_id(key), Version { event_time, stamp: changed_at });
         }
@@ -102,7 +103,10 @@ impl CellsByGroup {
 
     /// What a write starts from if its record has no cell. The record may have had any of the forgotten hard deletes.
     pub(crate) fn empty_cell(&self, group: FeatureGroupId) -> StoredCell {
-        StoredCell { forgotten_delete_time: self.0.get(&group.0).and_then(delete_floor_of), ..StoredCell::default() }
+        StoredCell {
+            forgotten_delete_time: self.0.get(&group.0).and_then(delete_watermark_of),
+            ..StoredCell::default()
+        }
     }
 
     /// Records a write that went to only one of the two stores, and that no cell shows.
@@ -139,8 +143,8 @@ impl CellsByGroup {
         // A record has expired before the stamp at which its row was freed.
         let freed = EventTime::from_nanos(group.forgotten_stamp.into()).ok();
         let deleted = EventTime::from_parts(group.forgotten_time + 1, 0).ok();
-        let deleted = deleted.into_iter().chain(delete_floor_of(group));
-        floor_of(group).max(freed).max(deleted.filter(|time| time.nanos() <= i128::from(now_nanos)).max())
+        let deleted = deleted.into_iter().chain(delete_watermark_of(group));
+        watermark_of(group).max(freed).max(deleted.filter(|time| time.nanos() <= i128::from(now_nanos)).max())
     }
 
     /// Makes the loads that a hard delete may outrank look for it in the history.
@@ -156,13 +160,13 @@ impl CellsByGroup {
     }
 
     /// The newest event time of the group's forgotten versions.
-    pub(crate) fn floor(&self, group: FeatureGroupId) -> Option<EventTime> {
-        floor_of(self.0.get(&group.0)?)
+    pub(crate) fn watermark(&self, group: FeatureGroupId) -> Option<EventTime> {
+        watermark_of(self.0.get(&group.0)?)
     }
 
     /// The second of the newest forgotten event that the history lacks.
-    pub(crate) fn online_only_floor(&self, group: FeatureGroupId) -> Option<i64> {
-        self.0.get(&group.0)?.online_only_floor
+    pub(crate) fn online_only_watermark(&self, group: FeatureGroupId) -> Option<i64> {
+        self.0.get(&group.0)?.online_only_watermark
     }
 
     /// Whether a forgotten cell that the load has not checked may outrank a row of a piece.
@@ -170,24 +174,24 @@ impl CellsByGroup {
         self.0.get(&piece.feature_group).filter(|group| group.forgotten_stamp > piece.checked_until).is_some_and(
             |group| {
                 let counts_hard_deletes = piece.is_merge || group.forgotten_stamp >= stamp.0;
-                floor_of(group) > Some(event_time)
+                watermark_of(group) > Some(event_time)
                     || counts_hard_deletes && group.forgotten_time >= event_time.seconds()
             },
         )
     }
 }
 
-fn floor_of(group: &GroupCells) -> Option<EventTime> {
-    EventTime::from_parts(group.floor?, group.floor_nanos).ok()
+fn watermark_of(group: &GroupCells) -> Option<EventTime> {
+    EventTime::from_parts(group.watermark?, group.watermark_nanos).ok()
 }
 
-fn delete_floor_of(group: &GroupCells) -> Option<EventTime> {
-    EventTime::from_parts(group.delete_floor?, group.delete_floor_nanos).ok()
+fn delete_watermark_of(group: &GroupCells) -> Option<EventTime> {
+    EventTime::from_parts(group.delete_watermark?, group.delete_watermark_nanos).ok()
 }
 
-fn raise_delete_floor(group: &mut GroupCells, time: Option<EventTime>) {
-    if let Some(time) = delete_floor_of(group).max(time) {
-        (group.delete_floor, group.delete_floor_nanos) = (Some(time.seconds()), time.subsec_nanos());
+fn raise_delete_watermark(group: &mut GroupCells, time: Option<EventTime>) {
+    if let Some(time) = delete_watermark_of(group).max(time) {
+        (group.delete_watermark, group.delete_watermark_nanos) = (Some(time.seconds()), time.subsec_nanos());
     }
 }
 

@@ -45,7 +45,7 @@ impl Apply<'_> {
         let status = self.status_of_piece(&piece);
         let group = FeatureGroupId(piece.feature_group);
         self.control.sources.watches.note_load(group);
-        if let (Status::Applied | Status::BeforeFloor, Some(first)) =
+        if let (Status::Applied | Status::BeforeWatermark, Some(first)) =
             (status, piece.rows.iter().map(|row| row.stamp).min())
         {
             self.control.groups.add_load(group, WriteStamp(first), WriteStamp(piece.stamp));
@@ -80,7 +80,7 @@ impl Apply<'_> {
         } else if !piece.rows.is_empty() && piece.last_erasure != control.last_erasure.0 {
             Status::Raced
         } else if piece.rows.iter().any(is_unchecked) {
-            Status::BeforeFloor
+            Status::BeforeWatermark
         } else {
             Status::Applied
         }
@@ -105,11 +105,11 @@ impl Apply<'_> {
         if !replaces(&version, &old, is_merge) {
             return Ok(());
         }
-        let floor = self.control.groups.online_only_floor(group);
+        let watermark = self.control.groups.online_only_watermark(group);
         let now = Version { stamp: self.control.last_stamp, ..version };
-        let end_of_second = floor.map(|second| EventTime::from_parts(second + 1, 0).unwrap_or(EventTime::MAX));
+        let end_of_second = watermark.map(|second| EventTime::from_parts(second + 1, 0).unwrap_or(EventTime::MAX));
         if is_in_doubt(now, &old, end_of_second) && !is_expired(now.event_time, &row.row, now.stamp.0) {
-            reply.refused_until = floor;
+            reply.refused_until = watermark;
             return Ok(());
         }
         let new = old.write(now, Some(row.row));

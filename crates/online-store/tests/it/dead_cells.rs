@@ -105,7 +105,7 @@ proptest! {
             };
             let refusable = matches!(action, 0 | 1 | 4) && lateness > 0;
             match run(&store, command.clone()) {
-                Some(Status::BeforeFloor) => prop_assert!(refusable),
+                Some(Status::BeforeWatermark) => prop_assert!(refusable),
                 Some(_) => _ = run(&oracle, command),
                 None => {}
             }
@@ -117,7 +117,7 @@ proptest! {
 }
 
 #[test]
-fn the_floor_takes_the_place_of_a_cell_also_after_a_restore() {
+fn the_watermark_takes_the_place_of_a_cell_also_after_a_restore() {
     let (first, store) = (opened(), opened());
     run(&first, write(10, "a", WriteKind::SoftDelete, 8, None));
     let outdated = forget(&first, "a");
@@ -130,17 +130,17 @@ fn the_floor_takes_the_place_of_a_cell_also_after_a_restore() {
     assert_eq!((store.status().cells, store.status().dead_cells), (0, 0));
     assert_eq!(run(&store, write(12, "a", WriteKind::HardDelete, 7, None)), Some(Status::Applied));
     assert_eq!(run(&store, write(13, "a", WriteKind::Put, 7, Some(1))), Some(Status::Applied));
-    assert_eq!(run(&store, write(14, "a", WriteKind::Put, 8, None)), Some(Status::BeforeFloor));
+    assert_eq!(run(&store, write(14, "a", WriteKind::Put, 8, None)), Some(Status::BeforeWatermark));
     assert_eq!(store.change_log().last_sequence, 4);
     assert_eq!(run(&store, write(15, "a", WriteKind::Put, 9, None)), Some(Status::Applied));
-    for (checked, status) in [(10, Status::BeforeFloor), (11, Status::Applied)] {
+    for (checked, status) in [(10, Status::BeforeWatermark), (11, Status::Applied)] {
         let piece = LoadPiece { checked_until: checked * SECOND, ..piece(17, "b", 16, 8, None) };
         assert_eq!(run(&store, Command::Load(piece)), Some(status));
     }
 }
 
 #[test]
-fn a_write_before_the_floor_holds_against_a_load_that_has_read_the_history() {
+fn a_write_before_the_watermark_holds_against_a_load_that_has_read_the_history() {
     for kind in [WriteKind::SoftDelete, WriteKind::HardDelete, WriteKind::Put] {
         let store = opened();
         run(&store, write(10, "a", WriteKind::SoftDelete, 9, None));
@@ -148,7 +148,7 @@ fn a_write_before_the_floor_holds_against_a_load_that_has_read_the_history() {
         run(&store, write(13, "b", kind, 7, Some(1)));
         let piece = Command::Load(LoadPiece { checked_until: 12 * SECOND, ..piece(14, "b", 11, 6, None) });
         assert_eq!((run(&store, piece), served(&store, "b", 14)), (Some(Status::Applied), None), "{kind:?}");
-        assert_eq!(run(&store, write(15, "b", WriteKind::Put, 8, None)), Some(Status::BeforeFloor));
+        assert_eq!(run(&store, write(15, "b", WriteKind::Put, 8, None)), Some(Status::BeforeWatermark));
     }
 }
 
@@ -163,7 +163,7 @@ fn a_load_must_look_for_a_hard_delete_that_a_revert_or_eight_older_deletes_have_
             .collect();
         run(&store, Command::Write(WriteBatch { stamp: 22 * SECOND, writes, change_log_budget: 0 }));
         let statuses = [20, 23].map(|began| run(&store, Command::Load(piece(24, "a", began, 10, None))));
-        assert_eq!(statuses, [Status::BeforeFloor, Status::Applied].map(Some));
+        assert_eq!(statuses, [Status::BeforeWatermark, Status::Applied].map(Some));
     }
 }
 

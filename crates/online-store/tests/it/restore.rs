@@ -56,7 +56,7 @@ fn a_restored_shard_decides_as_its_source_although_pieces_come_twice() {
     apply(&new, 9, &encode(Command::SetReadOnly(false)));
     apply(&new, 10, &encode(Command::Restore(pieces[2].clone())));
     let outcomes = apply(&new, 11, &writes);
-    assert_eq!(statuses(&outcomes), [Status::Duplicate, Status::BeforeFloor, Status::Applied]);
+    assert_eq!(statuses(&outcomes), [Status::Duplicate, Status::BeforeWatermark, Status::Applied]);
     assert_eq!((outcomes, read(&new, "c")), (apply(&old, 4, &writes), read(&old, "c")));
 }
 

@@ -14,7 +14,7 @@ use crate::batching::write_batcher::AppliedWrites;
 pub(crate) const WRONG_SHARD: &str = "wrong_shard";
 
 /// The reason of a put that a forgotten version of its record may outrank.
-pub(super) const BEFORE_FLOOR: &str = "before_floor";
+pub(super) const BEFORE_WATERMARK: &str = "before_watermark";
 /// The reason of a conditional write whose record has changed.
 pub(super) const RACED: &str = "raced";
 const READ_ONLY: &str =
@@ -111,13 +111,13 @@ fn write_result(
             let message = "the offline table of this group fails, perhaps because of its KMS key: see `granary status`";
             return Err(AttemptError::permanent("table_refused", Error::new(ErrorKind::Unavailable, message)));
         }
-        Status::BeforeFloor => {
+        Status::BeforeWatermark => {
             let message = format!(
                 "the record may have been deleted or have expired after this event time, because the online store has \
-                 forgotten such records up to a later time{}: use a later event time, or write to the offline store only",
+                 forgotten such records up to its watermark{}: use a later event time, or write to the offline store only",
                 named()
             );
-            return Err(AttemptError::permanent(BEFORE_FLOOR, Error::invalid(message)));
+            return Err(AttemptError::permanent(BEFORE_WATERMARK, Error::invalid(message)));
         }
         Status::NoRecord => {
             let message = "the record does not exist, is deleted or has expired";
@@ -253,7 +253,7 @@ mod tests {
             let written = result(status).expect("written");
             assert_eq!((written.became_online, written.newer_event_time), (false, Some(newer)));
         }
-        for status in [Status::StaleHardDelete, Status::OlderEventTime, Status::BeforeFloor] {
+        for status in [Status::StaleHardDelete, Status::OlderEventTime, Status::BeforeWatermark] {
             let message = result(status).expect_err("refused").error.message;
             assert!(message.contains("2113-01-31T08:30:00Z"), "{message}");
         }

@@ -16,7 +16,7 @@ use granary_types::{
 };
 
 use super::encoded_record::EncodedRecord;
-use super::outcome::{BEFORE_FLOOR, RACED};
+use super::outcome::{BEFORE_WATERMARK, RACED};
 use super::validate::resolve_ttl;
 use crate::{Router, WriteAck, WriteClass};
 
@@ -113,7 +113,7 @@ impl Router {
                         self.charge_paced_write(&write.write, now);
                         write.outcome = Some(Ok(ack));
                     }
-                    Err(failed) if [BEFORE_FLOOR, RACED].contains(&failed.reason) => {
+                    Err(failed) if [BEFORE_WATERMARK, RACED].contains(&failed.reason) => {
                         write.outcome = Some(Err(failed.error))
                     }
                     Err(failed) => failure = failure.or(Some(failed.error)),
