@@ -66,7 +66,7 @@ pub(crate) fn feature_group() -> v1::CreateFeatureGroupRequest {
         record_identifier_feature: IDENTIFIER.to_owned(),
         event_time_feature: EVENT_TIME.to_owned(),
         online: Some(v1::OnlineConfig::default()),
-        offline: crate::options::HAS_OFFLINE_STORE.then(v1::OfflineConfig::default),
+        offline: Some(v1::OfflineConfig::default()),
         ..Default::default()
     }
 }

@@ -6,8 +6,11 @@ use anyhow::Context;
 use tokio::process::Command;
 
 use crate::http;
-use crate::options::{HAS_OFFLINE_STORE, SystemOptions};
+use crate::options::SystemOptions;
 use crate::process::{Process, free_ports};
+
+/// Whether Granary has its offline store. Without it the driver starts the online server, with online-only groups.
+pub(crate) const HAS_OFFLINE_STORE: bool = cfg!(feature = "offline");
 
 /// The number of shards that the Helm chart installs.
 pub(crate) fn default_shards() -> u32 {

@@ -18,11 +18,11 @@ use tonic::transport::Channel;
 use crate::channels::Channels;
 use crate::closed_loop::{Measurement, ResponseGaps, measure_calls};
 use crate::data;
-use crate::deployment::{Deployment, Launcher, default_shards};
+use crate::deployment::{Deployment, HAS_OFFLINE_STORE, Launcher, default_shards};
 use crate::direct_client;
 use crate::http::{self, RestCall};
 use crate::open_loop;
-use crate::options::{HAS_OFFLINE_STORE, Load, SystemOptions};
+use crate::options::{Load, SystemOptions};
 use crate::process::Process;
 use crate::requests::{Client, Puts, batch_get_record, check, get_features, get_record, write, write_columns};
 
@@ -203,7 +203,9 @@ impl Granary {
             capacity: OnceCell::new(),
             direct: OnceCell::new(),
         };
-        granary.client().create_feature_group(data::feature_group()).await?;
+        let mut group = data::feature_group();
+        group.offline = group.offline.filter(|_| HAS_OFFLINE_STORE);
+        granary.client().create_feature_group(group).await?;
         let parts = if cluster == Cluster::Large { LOAD_PARTS } else { 1 };
         for part in 0..parts {
             let (from, to) = (keys * part / parts, keys * (part + 1) / parts);

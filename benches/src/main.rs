@@ -169,7 +169,7 @@ async fn run(arguments: &Arguments) -> anyhow::Result<()> {
     let program =
         arguments.granary.clone().map_or_else(granary::default_program, |path| Ok(std::path::absolute(path)?))?;
     if arguments.windows {
-        ensure!(options::HAS_OFFLINE_STORE, "--windows needs the full build: leave out --online");
+        ensure!(deployment::HAS_OFFLINE_STORE, "--windows needs the full build: leave out --online");
         let (directory, duration) = (arguments.temporary_directory()?, Duration::from_secs(arguments.seconds));
         let options = arguments.system_options(directory.path());
         return print(&windows::run(&options, &program, arguments.rounds, duration).await?);

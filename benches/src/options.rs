@@ -3,9 +3,6 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-/// Whether Granary has its offline store. Without it the driver starts the online server, with online-only groups.
-pub(crate) const HAS_OFFLINE_STORE: bool = cfg!(feature = "offline");
-
 /// The load of a measurement.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Load {

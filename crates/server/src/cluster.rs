@@ -1,6 +1,6 @@
 //! The state of a cluster, as its nodes report it, for `granary status` and the check whether a node can be stopped.
 
-pub(crate) mod diagnosis;
+pub mod diagnosis;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -31,11 +31,13 @@ const REPORT_AGE_MS_MAX: u64 = 30_000;
 
 /// The catalog, and the reports of its nodes.
 #[derive(Debug)]
-pub(crate) struct ClusterState {
-    pub(crate) catalog: Catalog,
-    pub(crate) nodes: Vec<NodeStatus>,
+pub struct ClusterState {
+    /// The newest catalog of a seed.
+    pub catalog: Catalog,
+    /// The nodes of the catalog.
+    pub nodes: Vec<NodeStatus>,
     /// The newest report of each process, sorted by role and name.
-    pub(crate) processes: Vec<ProcessReport>,
+    pub processes: Vec<ProcessReport>,
     /// The reports of processes that are gone. A node keeps only the last report of each role for so long.
     silent_processes: Vec<ProcessReport>,
     /// The nodes with a replica of the meta group while the cluster is being created. Later the catalog lists them.
@@ -44,12 +46,15 @@ pub(crate) struct ClusterState {
 
 /// The status of a node of the catalog.
 #[derive(Debug)]
-pub(crate) struct NodeStatus {
-    pub(crate) id: u64,
-    pub(crate) address: String,
-    pub(crate) report: NodeReport,
+pub struct NodeStatus {
+    /// Its id.
+    pub id: u64,
+    /// Its `host:port`.
+    pub address: String,
+    /// What it has answered.
+    pub report: NodeReport,
     /// What its process uses and may use; 0 if that is not known.
-    pub(crate) memory_bytes: (u64, u64),
+    pub memory_bytes: (u64, u64),
     /// The other clusters whose processes have recently called it.
     calling_clusters: Vec<ClusterId>,
     /// What compactors and query services have recently reported to it.
@@ -64,18 +69,20 @@ pub(crate) struct NodeStatus {
 
 /// The result of asking the node's address for its status.
 #[derive(Debug)]
-pub(crate) enum NodeReport {
+pub enum NodeReport {
     /// The replicas of the node.
     Replicas(Vec<ReplicaStatus>),
     /// The node is lost, and this one has its address.
     ReplacedBy(u64),
     /// A node of this other cluster has its address.
     OtherCluster(ClusterId),
+    /// It has not answered.
     Failed(Error),
 }
 
 impl NodeStatus {
-    pub(crate) fn replicas(&self) -> &[ReplicaStatus] {
+    /// Its replicas; none unless it has answered.
+    pub fn replicas(&self) -> &[ReplicaStatus] {
         match &self.report {
             NodeReport::Replicas(replicas) => replicas,
             NodeReport::ReplacedBy(_) | NodeReport::OtherCluster(_) | NodeReport::Failed(_) => &[],
@@ -88,7 +95,7 @@ impl ClusterState {
     ///
     /// # Errors
     /// When no seed has a catalog.
-    pub(crate) async fn fetch(seeds: &[String], options: &Options) -> anyhow::Result<Self> {
+    pub async fn fetch(seeds: &[String], options: &Options) -> anyhow::Result<Self> {
         // The meta group may have no majority, which may be the reason for this call.
         let first = first_catalog(seeds, options, true).await?;
         let mut nodes = join_all(first.nodes.iter().map(|node| node_status(&first, node, options))).await;
@@ -110,30 +117,31 @@ impl ClusterState {
         Ok(Self { catalog, nodes, processes, silent_processes, meta_members })
     }
 
-    pub(crate) fn membership(&self) -> ClusterMembership {
+    /// The membership in the catalog.
+    pub fn membership(&self) -> ClusterMembership {
         self.catalog.membership.clone().unwrap_or_default()
     }
 
     /// The location of each warehouse that compactors and query services have recently checked, and why they do not use
     /// it; an empty text if they do.
-    pub(crate) fn warehouses(&self) -> BTreeSet<(&str, &str)> {
+    pub fn warehouses(&self) -> BTreeSet<(&str, &str)> {
         let reports = self.nodes.iter().flat_map(|node| &node.warehouses);
         reports.map(|report| (report.location.as_str(), report.problem.as_str())).collect()
     }
 
     /// Whether a restore has taken the cluster's warehouse.
-    pub(crate) fn is_fenced(&self) -> bool {
+    pub fn is_fenced(&self) -> bool {
         self.catalog.recovery.as_ref().is_some_and(|recovery| recovery.fence() != Fence::None)
             || self.nodes.iter().flat_map(|node| &node.warehouses).any(|report| report.is_fenced)
     }
 
     /// The newest report of a compactor on the backup.
-    pub(crate) fn backup(&self) -> Option<&BackupReport> {
+    pub fn backup(&self) -> Option<&BackupReport> {
         self.nodes.iter().filter_map(|node| node.backup.as_ref()).min_by_key(|report| report.age_ms)
     }
 
     /// Tables that the compactors cannot write, or into which they cannot import files, as they report them to the nodes.
-    pub(crate) fn failing_tables(&self) -> BTreeSet<&str> {
+    pub fn failing_tables(&self) -> BTreeSet<&str> {
         newest_failures(self.nodes.iter().flat_map(NodeStatus::replicas).collect())
     }
 }
@@ -154,7 +162,7 @@ fn newest_failures(mut replicas: Vec<&ReplicaStatus>) -> BTreeSet<&str> {
 }
 
 /// Calls the nodes as Granary's own processes do, and waits for at most `limit` until they have formed a cluster.
-pub(crate) async fn connect(
+pub async fn connect(
     seeds: &[String],
     runtime: &Runtime,
     options: &Options,
@@ -197,7 +205,7 @@ async fn check_is_peer(nodes: &[Node], options: &Options) -> anyhow::Result<()> 
 }
 
 /// Gets the catalog from the first seed that has one. With `at_once` it may lack the latest changes.
-pub(crate) async fn first_catalog(seeds: &[String], options: &Options, at_once: bool) -> anyhow::Result<Catalog> {
+pub async fn first_catalog(seeds: &[String], options: &Options, at_once: bool) -> anyhow::Result<Catalog> {
     let mut last = Error::new(ErrorKind::Invalid, "no addresses of nodes were given");
     let (mut unasked, mut calls) = (seeds.iter(), FuturesUnordered::new());
     loop {

@@ -31,7 +31,7 @@ impl Tls {
     }
 
     /// Whether every connection has TLS.
-    pub(crate) fn is_required(&self) -> bool {
+    pub fn is_required(&self) -> bool {
         self.certificate.is_some() && self.mode == granary_tls::Mode::Required
     }
 }

@@ -20,7 +20,7 @@ pub enum Invariant {
     TrimAfterCommit,
     /// CP-1: the committed rows are the events of the change log up to the committed offset, each exactly once.
     CommittedOnce,
-    /// CP-2: watermarks derive from committed offsets only, and never decrease.
+    /// CP-2: trim points derive from committed offsets only, and never decrease.
     OffsetsMonotone,
     /// PIT-1: a point-in-time join sees nothing from after its cut-off.
     NothingAfterCutOff,

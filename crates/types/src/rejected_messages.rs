@@ -1,4 +1,5 @@
-//! The feature group in which a source keeps the messages that it could not write (`docs/guides/kafka.md`).
+//! The dead letter queue of a source: the feature group with the messages that it could not write
+//! (`docs/guides/kafka.md`).
 //!
 //! The online store has the messages that wait for a replay. The history also has those that were replayed or deleted.
 

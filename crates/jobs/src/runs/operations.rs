@@ -1,4 +1,5 @@
-//! The job that makes the runs which are due, and the job that makes the runs of a past period. Both can be repeated.
+//! The job that makes the runs which are due, and the backfill, which makes the runs of a past period. Both can be
+//! repeated.
 
 use std::collections::BTreeSet;
 use std::iter::successors;

@@ -41,9 +41,11 @@ const ROLES: [(&str, &str, &str); 4] = [
 
 /// Something that needs an operator, or time.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Problem {
-    pub(crate) what: String,
-    pub(crate) action: String,
+pub struct Problem {
+    /// What is wrong.
+    pub what: String,
+    /// What to do about it.
+    pub action: String,
 }
 
 impl Problem {
@@ -70,7 +72,7 @@ impl Group {
 
 impl ClusterState {
     /// All problems, the worst first.
-    pub(crate) fn problems(&self) -> Vec<Problem> {
+    pub fn problems(&self) -> Vec<Problem> {
         let groups = self.groups();
         let mut problems = self.restore_problem().map_or_else(|| self.identity_problems(), |problem| vec![problem]);
         problems.extend(groups.iter().filter_map(|group| self.group_problem(group)));
@@ -268,7 +270,7 @@ impl ClusterState {
     ///
     /// # Errors
     /// `Invalid` if the meta group has no majority either, `Unavailable` while a survivor is in contact with a leader.
-    pub(crate) fn lost_shards(&self) -> Result<(Vec<ShardId>, Vec<NodeId>), Error> {
+    pub fn lost_shards(&self) -> Result<(Vec<ShardId>, Vec<NodeId>), Error> {
         if self.has_lost_meta_group() {
             return Err(Error::invalid(format!("the meta group has no majority: {LOST_META_GROUP}")));
         }
@@ -303,7 +305,7 @@ impl ClusterState {
     }
 
     /// Why `node` must not be stopped now. Empty if every group keeps a majority without it.
-    pub(crate) fn reasons_not_to_stop(&self, node: u64) -> Vec<String> {
+    pub fn reasons_not_to_stop(&self, node: u64) -> Vec<String> {
         let mut reasons = Vec::new();
         for group in self.groups().iter().filter(|group| group.members.contains(&node)) {
             let others = group.members.iter().filter(|member| **member != node && self.is_current(group, **member));
@@ -317,12 +319,12 @@ impl ClusterState {
     }
 
     /// Whether the catalog lists a replica on `node`.
-    pub(crate) fn has_replicas(&self, node: u64) -> bool {
+    pub fn has_replicas(&self, node: u64) -> bool {
         self.groups().iter().any(|group| group.members.contains(&node))
     }
 
     /// Whether a drain has taken all replicas from `node`, so that nothing is missing without it.
-    pub(crate) fn is_drained(&self, node: u64) -> bool {
+    pub fn is_drained(&self, node: u64) -> bool {
         self.membership().draining_nodes.contains(&node) && !self.has_replicas(node)
     }
 

@@ -13,7 +13,7 @@ pub struct SettingArgs {
     /// TOML file with the configuration of the roles (see `granary config --reference`)
     #[arg(long, global = true, env = "GRANARY_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Set a configuration key, such as `--set log.filter=debug`; can be repeated
+    /// Set a configuration key, such as `--set log.format=json`; can be repeated
     #[arg(long = "set", global = true, value_name = "SECTION.KEY=VALUE")]
     pub set: Vec<String>,
     /// Let a server listen on other addresses than loopback without authentication

@@ -116,9 +116,10 @@ impl Loader {
     fn apply_flags(&mut self, flags: &[(String, String, String)]) {
         for (flag, path, value) in flags {
             let section = path.split('.').next().unwrap_or_default();
-            let set = find(path).ok_or_else(|| refusal(section, format!("unknown key {path}{REMOVE_IT}"))).and_then(|key| {
-                (key.set_text)(&mut self.config, value).map_err(|mistake| format!("{path}: {mistake}"))
-            });
+            let set =
+                find(path).ok_or_else(|| refusal(section, format!("unknown key {path}{REMOVE_IT}"))).and_then(|key| {
+                    (key.set_text)(&mut self.config, value).map_err(|mistake| format!("{path}: {mistake}"))
+                });
             self.mistakes.extend(set.err().map(|mistake| format!("{flag}: {mistake}")));
         }
     }

@@ -232,7 +232,7 @@ impl SecretRef {
     ///
     /// # Errors
     /// When the variable is not set or the file cannot be read.
-    pub(crate) fn resolve(&self) -> Result<String, String> {
+    pub fn resolve(&self) -> Result<String, String> {
         match self {
             Self::Env(name) => std::env::var(name).map_err(|_| format!("environment variable {name} is not set")),
             Self::File(path) => fs::read_to_string(path)

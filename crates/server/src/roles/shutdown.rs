@@ -29,7 +29,7 @@ use tonic_health::server::HealthReporter;
 
 /// The signals that asked the process to stop. Cheap to clone.
 #[derive(Debug, Clone)]
-pub(crate) struct StopSignals {
+pub struct StopSignals {
     /// Whether there was a signal. Read for every request, so it has no lock.
     stopping: Arc<AtomicBool>,
     /// Whether the process should stop without waiting for load balancers.
@@ -42,7 +42,7 @@ impl StopSignals {
     ///
     /// # Errors
     /// When the signal handlers cannot be installed.
-    pub(crate) fn listen(runtime: &Runtime) -> anyhow::Result<Self> {
+    pub fn listen(runtime: &Runtime) -> anyhow::Result<Self> {
         let (mut interrupt, mut terminate) = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
         let (stop_at_once, at_once) = watch::channel(false);
         let signals = Self { stopping: Arc::default(), at_once };

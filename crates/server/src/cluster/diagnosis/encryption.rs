@@ -7,7 +7,7 @@ use crate::cluster::ClusterState;
 
 impl ClusterState {
     /// The nodes and the backup, by the wrapping keys that they need. Includes stopped nodes.
-    pub(crate) fn wrapping_keys(&self) -> BTreeMap<&str, Vec<String>> {
+    pub fn wrapping_keys(&self) -> BTreeMap<&str, Vec<String>> {
         let mut users = BTreeMap::<&str, Vec<String>>::new();
         for node in self.catalog.nodes.iter().filter(|node| !node.wrapping_key.is_empty()) {
             users.entry(&node.wrapping_key).or_default().push(format!("node {}", node.id));

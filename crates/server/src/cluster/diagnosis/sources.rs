@@ -10,7 +10,7 @@ const LAG_MS_MAX: u64 = 60_000;
 
 impl ClusterState {
     /// The status of each source, by name.
-    pub(crate) fn sources(&self) -> Vec<SourceStatus> {
+    pub fn sources(&self) -> Vec<SourceStatus> {
         self.catalog.sources.iter().map(|source| source_status(source, &self.processes)).collect()
     }
 

@@ -123,7 +123,7 @@ impl Services {
             .with_routes(console::routes(query, router.clone(), jobs.clone(), security, seeds))
             .with_grpc(GuardedQueryService::flight_server(Arc::clone(query)))
             .with_grpc(GuardedQueryService::server(Arc::clone(query)))
-            .with_grpc(jobs.server())
+            .with_grpc(jobs.clone().server())
             .with_aws(&granary_aws_compat::SERVICES, aws_compat)
     }
 }

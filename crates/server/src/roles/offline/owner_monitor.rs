@@ -27,7 +27,7 @@ use super::store_health::StoreHealth;
 use crate::metrics::register_warehouse_refused;
 
 /// How often the owner of the warehouse is read, and reported to the nodes.
-pub(crate) const INTERVAL: Duration = Duration::from_secs(5);
+pub const INTERVAL: Duration = Duration::from_secs(5);
 /// The pause after a report that no node has received.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
