@@ -28,7 +28,7 @@
 //! checkpoints of their logs, publish Iceberg metadata, create the tables of new Iceberg groups, import files that
 //! other programs wrote into the tables' directories, maintain the tables, and keep the statistics of their features.
 //! The requests that these tasks make do not grow with the number of shards or of commits
-//! (`docs/internals/performance/object-store-requests.md`).
+//! (`docs/performance.md`).
 //!
 //! This is not the compaction of an LSM tree: the storage engines do that themselves. Also not here: the format of the
 //! tables (`granary-offline-store`).
