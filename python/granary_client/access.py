@@ -21,6 +21,8 @@ _SERVICE = "/granary.v1.Access/"
 _WHO_AM_I = Method(_SERVICE + "WhoAmI", wire.WhoAmIResponse)
 _PUT = Method(_SERVICE + "PutPolicy", wire.PutPolicyResponse)
 _DELETE = Method(_SERVICE + "DeletePolicy", wire.DeletePolicyResponse, is_repeatable=False)
+_GRANT = Method(_SERVICE + "Grant", wire.GrantResponse)
+_REVOKE = Method(_SERVICE + "Revoke", wire.GrantResponse, is_repeatable=False)
 _LIST = Method(_SERVICE + "ListPolicies", wire.ListPoliciesResponse)
 _EXPLAIN = Method(_SERVICE + "Explain", wire.ExplainResponse)
 _LIST_KEYS = Method(_SERVICE + "ListAccessKeys", wire.ListAccessKeysResponse)
@@ -42,8 +44,32 @@ class Access:
         found = self._connection.run(Call(_WHO_AM_I, wire.WhoAmIRequest(), lambda response: response))
         return Identity(found.principal, list(found.roles), found.administrator)
 
+    def grant(self, who: str, role: str, groups: str | Sequence[str], *, allow_unknown: bool = False) -> list[str]:
+        """Gives a ready-made role, and returns the names of its policies: `grant("alice", "reader", "users")`.
+
+        Args:
+            who: A principal, the id of one of its keys, or `role:NAME`.
+            role: `reader`, `writer` or `owner`.
+            groups: Names of feature groups, in which `*` stands for any text.
+            allow_unknown: Accepts a principal without a key, and feature groups that do not exist yet.
+
+        Raises:
+            NotFound: For an unknown principal or feature group.
+        """
+        request = wire.GrantRequest(grantee=who, role=role, feature_groups=_texts(groups), allow_unknown=allow_unknown)
+        return list(self._connection.run(Call(_GRANT, request, lambda response: response.policies)))
+
+    def revoke(self, who: str, role: str, groups: str | Sequence[str]) -> None:
+        """Takes back what `grant` has given with the same arguments.
+
+        Raises:
+            NotFound: If there is no such grant.
+        """
+        request = wire.GrantRequest(grantee=who, role=role, feature_groups=_texts(groups))
+        self._connection.run(Call(_REVOKE, request, lambda _: None))
+
     def put_policy(self, name: str, text: str, *, allow_unknown: bool = False, dry_run: bool = False) -> None:
-        """Validates a policy, and creates or replaces it. From the first policy on, requests are denied by default.
+        """Validates a policy, and creates or replaces it.
 
         Args:
             text: Statements in Cedar.
@@ -74,7 +100,7 @@ class Access:
         return by_name[name]
 
     def is_enforced(self) -> bool:
-        """Returns whether a policy was ever put, so that requests are denied by default."""
+        """Returns whether the server denies what no statement permits, which it does if it demands credentials."""
         return self._list().enforced
 
     def _list(self) -> wire.ListPoliciesResponse:
@@ -82,7 +108,7 @@ class Access:
         return self._connection.run(call)
 
     def delete_policy(self, name: str) -> None:
-        """Deletes a policy. Requests are still denied by default when the last policy is gone.
+        """Deletes a policy.
 
         Raises:
             NotFound: If there is no such policy.
@@ -95,15 +121,17 @@ class Access:
         """Says whether a principal may do something, and why: `explain("alice", "GetRecord", "users")`.
 
         Args:
+            principal: A principal, or the id of one of its keys.
+            action: An action, or one of `Sql`, `Load`, `Merge`, `Revert`, `Optimize` and `Vacuum`.
             resource: A feature group, a feature service or an ARN. Empty for an action on the cluster.
             roles: The roles in the principal's token. The server knows the roles of access keys.
-            source_ip: The address that the request would come from. The default is your address.
+            source_ip: The address that the request would come from. Needed if a statement reads it.
 
         Raises:
-            InvalidRequest: For an unknown action.
+            InvalidRequest: For an unknown action, or if the answer depends on the key or on a missing address.
         """
         request = wire.ExplainRequest(principal=principal, action=action, resource=resource, source_ip=source_ip)
-        request.roles.extend([roles] if isinstance(roles, str) else roles)
+        request.roles.extend(_texts(roles))
         found = self._connection.run(Call(_EXPLAIN, request, lambda response: response))
         hidden = {feature.name: feature.statement_id for feature in found.hidden_features}
         unwritable = {feature.name: feature.statement_id for feature in found.unwritable_features}
@@ -123,7 +151,7 @@ class Access:
         Args:
             expires: As in `expire_key`.
         """
-        flags = [f"--role={role}" for role in ([roles] if isinstance(roles, str) else roles)]
+        flags = [f"--role={role}" for role in _texts(roles)]
         if expires is not None:
             flags.append(f"--expires={from_millis(_expiry_millis(expires)):%Y-%m-%dT%H:%M:%S.%fZ}")
         key = run_command("access create-key", f"--file={os.fspath(file)}", *flags, "--", principal)
@@ -185,6 +213,10 @@ class Access:
     def schema(self) -> str:
         """Returns the Cedar schema that policies must fit."""
         return str(run_command("access schema")["schema"])
+
+
+def _texts(texts: str | Sequence[str]) -> Sequence[str]:
+    return [texts] if isinstance(texts, str) else texts
 
 
 def _expiry_millis(expires: dt.datetime | dt.timedelta) -> int:

@@ -1,12 +1,14 @@
 //! Authentication: the one place that decides who is calling.
 
 use std::fmt;
+use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use granary_catalog::{CatalogView, Policies};
+use granary_proto::v1::Policy;
 use granary_quotas::Meters;
 use granary_runtime::Runtime;
 use granary_tls::{ConnectionInfo, PeerIdentity};
@@ -24,9 +26,10 @@ use crate::audit::{self, AuditEntry};
 use crate::authorizer::Authorizer;
 use crate::browsers::{AllowedHosts, host_of, is_cross_origin};
 use crate::caller::{Caller, StoredCaller};
+use crate::inherited;
 use crate::issuer::{self, Issuer};
 use crate::policy_engine::{NoPolicyEngine, PolicyEngine};
-use crate::principal::{ADMIN, CLUSTER, Credential, Principal};
+use crate::principal::{ADMIN, CLUSTER, Credential, METRICS_SCRAPER, Principal};
 use crate::refusals::Refusals;
 use crate::resource::Resource;
 use crate::tokens::TokenVerifier;
@@ -259,9 +262,51 @@ impl AccessControl {
         Ok(Caller::new(&self.0.authorizer, Some(credential), connection))
     }
 
-    /// A caller for a principal that has proved nothing, to explain and test decisions.
-    pub fn impersonate(&self, principal: Principal, connection: &ConnectionInfo) -> Caller {
-        Caller::new(&self.0.authorizer, Some(Credential::permanent(principal)), connection)
+    /// A caller that has proved nothing, to explain and test decisions. `name` is the id of a key or a principal, who gets
+    /// `roles` in addition to those of the key.
+    ///
+    /// # Errors
+    /// `Invalid` for a name that no principal can have, and as [`AccessKeys::find`].
+    pub fn impersonate(
+        &self,
+        name: &str,
+        roles: &[String],
+        source_ip: Option<IpAddr>,
+        is_tls: bool,
+    ) -> Result<Caller, Error> {
+        let (keys, now_ms) = (self.keys(), self.runtime().now_millis());
+        let key = keys.find(name, now_ms)?;
+        let roles = key.iter().flat_map(|key| key.principal().roles()).chain(roles).cloned();
+        let credential = Credential::permanent(Principal::new(key.map_or(name, |key| key.principal().name()), roles)?);
+        if key.is_some_and(|key| key.has_ended(now_ms)) {
+            credential.revoke();
+        }
+        let mut connection = ConnectionInfo { is_tls, ..ConnectionInfo::default() };
+        connection.source_ip = source_ip.unwrap_or(connection.source_ip);
+        Ok(Caller::explained(&self.0.authorizer, credential, &connection, source_ip.is_some()))
+    }
+
+    /// The policies that keep the permissions of today's callers in a cluster that
+    /// [awaits them](CatalogView::awaits_inherited_policies).
+    pub fn inherited_policies(&self) -> Vec<Policy> {
+        let (keys, settings) = (self.keys(), &self.0.settings);
+        let principals = keys.all().map(AccessKey::principal).filter(|it| !self.is_administrator(it));
+        let principals = principals.map(|it| &**it.name()).filter(|name| *name != METRICS_SCRAPER).collect();
+        let of_issuers = settings.issuers.iter().map(|issuer| format!("{}:", issuer.name));
+        let prefixes: Vec<_> = of_issuers.chain(settings.client_certificates.then(|| "spiffe://".to_owned())).collect();
+        inherited::policies(&principals, &prefixes, self.runtime().now_millis())
+    }
+
+    /// The principal of the key with this id, or else this name if a key has it. Reads the key file again, because the
+    /// key may be a moment old.
+    pub async fn principal_of_key(&self, name: &str) -> Option<Arc<str>> {
+        if let Ok(Some(text)) = self.read_keys().await {
+            // The periodic reload reports a file that is refused.
+            self.install_keys(Some(&text)).ok();
+        }
+        let keys = self.keys();
+        let key = keys.get(name).or_else(|| keys.all().find(|key| &**key.principal().name() == name));
+        key.map(|key| Arc::clone(key.principal().name()))
     }
 
     /// The caller whose name the writes of a source have, and to whom quotas apply. It must not be asked for permissions.
@@ -357,7 +402,9 @@ impl AccessControl {
     pub fn follow(&self, catalog: watch::Receiver<Arc<CatalogView>>) {
         self.0.authorizer.catalog.get_or_init(|| catalog.clone());
         self.runtime().spawn_until_shutdown("key-states", self.clone().follow_key_states(catalog.clone()));
-        self.runtime().spawn_until_shutdown("policies", Arc::clone(&self.0.authorizer).follow(catalog));
+        let own = self.clone();
+        let following = Arc::clone(&self.0.authorizer).follow(catalog, move || own.inherited_policies());
+        self.runtime().spawn_until_shutdown("policies", following);
     }
 
     /// Sets the policies of a process that has no catalog.

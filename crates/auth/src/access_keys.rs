@@ -136,6 +136,11 @@ impl AccessKey {
         in_catalog.into_iter().chain(self.file_expiry_ms).min()
     }
 
+    /// Whether the key was revoked or has expired.
+    pub(crate) fn has_ended(&self, now_ms: u64) -> bool {
+        self.status.ends_at_ms.load(Ordering::Relaxed) <= now_ms
+    }
+
     /// When this process has last accepted the key, rounded down to a second; 0 for never.
     pub fn last_used_at_ms(&self) -> u64 {
         self.status.last_used_at_s.load(Ordering::Relaxed) * 1_000
@@ -235,11 +240,23 @@ impl AccessKeys {
         self.get(self.cluster_key.as_ref()?)
     }
 
-    /// The roles that the keys of a principal have, without the keys that have ended.
-    pub fn roles_of<'a>(&'a self, name: &'a str, now_ms: u64) -> impl Iterator<Item = String> + 'a {
-        let active = self.all().filter(move |key| now_ms < key.status.ends_at_ms.load(Ordering::Relaxed));
-        let principals = active.map(AccessKey::principal);
-        principals.filter(move |it| &**it.name() == name).flat_map(|it| it.roles().iter().cloned())
+    /// The key with this id, or else a key that stands for all keys of this principal: one that has not ended, if there is one.
+    ///
+    /// # Errors
+    /// `Invalid` if the principal's keys have different roles.
+    pub fn find(&self, name: &str, now_ms: u64) -> Result<Option<&AccessKey>, Error> {
+        if let Some(key) = self.get(name) {
+            return Ok(Some(key));
+        }
+        let mut keys: Vec<_> = self.all().filter(|key| &**key.principal().name() == name).collect();
+        keys.sort_by_key(|key| (key.has_ended(now_ms), &key.id));
+        let active: Vec<_> = keys.iter().filter(|key| !key.has_ended(now_ms)).collect();
+        if active.iter().any(|key| key.principal() != active[0].principal()) {
+            let ids: Vec<_> = active.iter().map(|key| key.id.as_str()).collect();
+            let ids = ids.join(",");
+            return Err(Error::invalid(format!("the keys of {name:?} have different roles, so name one key: ids={ids}")));
+        }
+        Ok(keys.first().copied())
     }
 
     /// Verifies the value after `Basic` (RFC 7617).

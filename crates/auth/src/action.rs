@@ -174,7 +174,7 @@ impl Action {
         self.resource_type() == ResourceType::Feature
     }
 
-    /// Whether only administrators have it while there are no policies.
+    /// Whether it lets a caller raise its own permissions or limits, or endanger the cluster.
     pub fn is_privileged(self) -> bool {
         matches!(
             self,
@@ -197,8 +197,9 @@ impl fmt::Display for Action {
 const ENTITY_TYPES: &str = "\
 entity Role;
 entity User in [Role] { name: String };
-entity Cluster, FeatureGroup, FeatureService, Connection, AwsResource { name: String, arn: String } tags String;
-entity Feature in [FeatureGroup] { name: String, arn: String } tags String;
+entity Cluster, FeatureGroup, FeatureService, Connection, AwsResource
+  { name: String, arn: String, lower_case_arn: String } tags String;
+entity Feature in [FeatureGroup] { name: String, arn: String, lower_case_arn: String } tags String;
 
 type Request = { source_ip: ipaddr, time: datetime, tls: Bool };
 

@@ -8,6 +8,7 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use granary_catalog::{CatalogView, Policies};
+use granary_proto::v1::Policy;
 use granary_quotas::Meters;
 use granary_runtime::Runtime;
 use granary_types::{Error, ErrorKind};
@@ -99,14 +100,25 @@ impl Authorizer {
         compiled.map(drop)
     }
 
-    /// Installs the policies of the catalog whenever they change.
-    pub(crate) async fn follow(self: Arc<Self>, mut catalog: watch::Receiver<Arc<CatalogView>>) {
+    /// Installs the policies of the catalog whenever they change. Until the catalog has the `inherited` ones, those of
+    /// this process stand in for them.
+    pub(crate) async fn follow(
+        self: Arc<Self>,
+        mut catalog: watch::Receiver<Arc<CatalogView>>,
+        inherited: impl Fn() -> Vec<Policy>,
+    ) {
+        let (mut installed, state) = (None, |it: &CatalogView| (it.policies().version, it.awaits_inherited_policies()));
         loop {
-            let installed = self.current().ok().map(|policies| policies.source().version);
-            let changed = catalog.wait_for(|view| view.version > 0 && installed != Some(view.policies().version));
-            let Ok(source) = changed.await.map(|view| Arc::clone(view.policies())) else { return };
+            let changed = catalog.wait_for(|view| view.version > 0 && installed != Some(state(view)));
+            let Ok(view) = changed.await.map(|view| Arc::clone(&view)) else { return };
+            let source = match view.awaits_inherited_policies() {
+                true => Arc::new(Policies::new(0, inherited())),
+                false => Arc::clone(view.policies()),
+            };
             let own = Arc::clone(&self);
-            if let Ok(Err(error)) = self.runtime.blocking(move || own.install(source)).await {
+            let outcome = self.runtime.blocking(move || own.install(source)).await;
+            installed = matches!(outcome, Ok(Ok(()))).then(|| state(&view));
+            if let Ok(Err(error)) = outcome {
                 tracing::warn!(%error, "cannot parse a policy, so only administrators get in: replace or delete it");
                 self.runtime.sleep(RETRY_PAUSE).await;
             }

@@ -1,5 +1,6 @@
 //! The caller of a request, who is asked for permission before each operation.
 
+mod explanation;
 mod protected_features;
 
 use std::net::IpAddr;
@@ -13,10 +14,11 @@ use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use crate::action::Action;
+use crate::action::{Action, ResourceType};
 use crate::audit::{AuditEntry, Change};
 use crate::authorizer::Authorizer;
 use crate::decision::{HiddenFeatures, Verdict};
+use crate::operation::Operation;
 use crate::policy_engine::RequestContext;
 use crate::principal::{CLUSTER, Credential, METRICS_SCRAPER, Principal};
 use crate::resource::Resource;
@@ -26,6 +28,8 @@ const ANONYMOUS: &str = "anonymous";
 /// How often running work looks whether its caller's credentials were revoked.
 const REVOCATION_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
+pub use explanation::Explanation;
+use explanation::Trace;
 pub use protected_features::ProtectedFeatures;
 
 /// An authenticated caller. Each check uses the policies of that moment, so it can be kept for a stream. Cheap to clone.
@@ -45,6 +49,8 @@ struct Authenticated {
     /// The guards of the query that this request has started, while the query runs.
     query: Mutex<Weak<Mutex<Vec<RunningGuard>>>>,
     response: Mutex<Option<MemoryReservation>>,
+    /// Set if the caller only exists to be explained.
+    trace: Option<Box<Trace>>,
 }
 
 impl Authenticated {
@@ -58,7 +64,13 @@ impl Authenticated {
             meter: OnceLock::new(),
             query: Mutex::default(),
             response: Mutex::default(),
+            trace: None,
         }
+    }
+
+    fn context(&self) -> RequestContext<'_> {
+        let address_reader = self.trace.as_ref().and_then(|trace| trace.address_reader.as_ref());
+        RequestContext { connection: &self.connection, address_reader, runtime: &self.authorizer.runtime }
     }
 }
 
@@ -72,26 +84,10 @@ pub(crate) struct StoredCaller {
     pub(crate) is_tls: bool,
 }
 
-/// Why a request is allowed or denied.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Explanation {
-    /// The decision.
-    pub is_allowed: bool,
-    /// The reason, for people.
-    pub reason: String,
-    /// The id and the text of the statement that decides, if one does.
-    pub statement: Option<(String, String)>,
-    /// The features that a read would not return.
-    pub hidden: HiddenFeatures,
-}
-
 enum Decision {
     Unrestricted,
     InvalidCredential,
     MetricsScraper {
-        is_allowed: bool,
-    },
-    NoPolicies {
         is_allowed: bool,
     },
     ByPolicies(Verdict),
@@ -107,9 +103,18 @@ impl Decision {
             self,
             Self::Unrestricted
                 | Self::MetricsScraper { is_allowed: true }
-                | Self::NoPolicies { is_allowed: true }
                 | Self::ByPolicies(Verdict::Permitted(_))
         )
+    }
+
+    fn statement(&self) -> Option<&Arc<str>> {
+        match self {
+            Self::ByPolicies(verdict) | Self::BySource(verdict) | Self::ByOrigin(verdict) => match verdict {
+                Verdict::Permitted(id) | Verdict::Forbidden(id) => Some(id),
+                Verdict::NotPermitted => None,
+            },
+            _ => None,
+        }
     }
 
     fn reason(&self) -> String {
@@ -117,8 +122,6 @@ impl Decision {
             Self::Unrestricted => "administrators may do everything".to_owned(),
             Self::InvalidCredential => "its credentials have expired or were revoked".to_owned(),
             Self::MetricsScraper { .. } => "this principal may read metrics and nothing else".to_owned(),
-            Self::NoPolicies { is_allowed: true } => "no policy has been put yet".to_owned(),
-            Self::NoPolicies { is_allowed: false } => "only administrators may, unless a policy permits it".to_owned(),
             Self::ByPolicies(Verdict::NotPermitted) => "no statement permits it".to_owned(),
             Self::ByPolicies(Verdict::Permitted(id)) => format!("statement {id} permits it"),
             Self::ByPolicies(Verdict::Forbidden(id)) => format!("statement {id} forbids it"),
@@ -311,6 +314,22 @@ impl Caller {
         self.require(action, resource).map(drop)
     }
 
+    /// Checks all that an operation needs, and returns the features that it must not return.
+    ///
+    /// # Errors
+    /// As [`Self::authorize`].
+    pub fn authorize_operation(&self, operation: Operation, resource: Resource<'_>) -> Result<HiddenFeatures, Error> {
+        for &action in operation.other_actions {
+            let is_on_cluster = action.resource_type() == ResourceType::Cluster;
+            self.authorize(action, if is_on_cluster { Resource::Cluster } else { resource })?;
+        }
+        let hidden = self.require(operation.action, resource)?;
+        if let Resource::Group(group) = resource {
+            self.authorize_all_features(operation.features, group)?;
+        }
+        Ok(hidden)
+    }
+
     /// Checks the permission for a read of values, and returns the features that it must not return.
     ///
     /// # Errors
@@ -334,7 +353,7 @@ impl Caller {
         let first = if hidden.is_empty() { None } else { named.into_iter().find_map(find) };
         let Some((id, feature)) = first else { return Ok(()) };
         let reason = Decision::ByPolicies(Verdict::Forbidden(Arc::clone(id))).reason();
-        Err(self.refuse(Action::ReadFeature, Resource::Feature(group, feature), &reason))
+        Err(self.refuse_by(Some(id), Action::ReadFeature, Resource::Feature(group, feature), &reason))
     }
 
     /// Like [`Self::authorize`], for filtering a list: a refusal is no error, and is not logged.
@@ -367,10 +386,18 @@ impl Caller {
 
     /// Counts and logs a refusal, and returns its error. For rules that are not in the policies.
     pub fn refuse(&self, action: Action, resource: Resource<'_>, reason: &str) -> Error {
+        self.refuse_by(None, action, resource, reason)
+    }
+
+    fn refuse_by(&self, statement: Option<&Arc<str>>, action: Action, resource: Resource<'_>, reason: &str) -> Error {
         let name = self.principal().map_or("", |principal| principal.name());
         let message = format!("User::{name:?} is not authorized to perform {action} on {resource}: {reason}");
-        if let Some(caller) = &self.0 {
-            caller.authorizer.refusals.record(&caller.authorizer.runtime, "denied", name, &message);
+        match self.0.as_deref() {
+            Some(Authenticated { trace: Some(trace), .. }) => {
+                *trace.refusal.lock() = Some((format!("{action} on {resource}: {reason}"), statement.cloned()));
+            }
+            Some(caller) => caller.authorizer.refusals.record(&caller.authorizer.runtime, "denied", name, &message),
+            None => {}
         }
         Error::new(ErrorKind::Forbidden, message)
     }
@@ -387,21 +414,6 @@ impl Caller {
             Ok(()) => Error { message: format!("feature group {name:?} does not exist"), ..error },
             Err(refused) => refused,
         }
-    }
-
-    /// Decides like [`Self::authorize`], and says why.
-    ///
-    /// # Errors
-    /// `Unavailable` before the policies are loaded.
-    pub fn explain(&self, action: Action, resource: Resource<'_>) -> Result<Explanation, Error> {
-        let (decision, hidden) = self.decide(action, resource)?;
-        let statement = match (&decision, &self.0) {
-            (Decision::ByPolicies(Verdict::Permitted(id) | Verdict::Forbidden(id)), Some(caller)) => {
-                Some((id.to_string(), caller.authorizer.current()?.text_of(id).unwrap_or_default()))
-            }
-            _ => None,
-        };
-        Ok(Explanation { is_allowed: decision.is_allowed(), reason: decision.reason(), statement, hidden })
     }
 
     /// Checks the permission for a change of the control plane, and begins its entry in the audit log.
@@ -429,12 +441,12 @@ impl Caller {
 
     fn require(&self, action: Action, resource: Resource<'_>) -> Result<HiddenFeatures, Error> {
         let (decision, hidden) = self.decide(action, resource)?;
-        if decision.is_allowed() { Ok(hidden) } else { Err(self.refuse(action, resource, &decision.reason())) }
+        if decision.is_allowed() { Ok(hidden) } else { Err(self.refuse_by(decision.statement(), action, resource, &decision.reason())) }
     }
 
     fn decide(&self, action: Action, resource: Resource<'_>) -> Result<(Decision, HiddenFeatures), Error> {
         let plain = |decision| Ok((decision, HiddenFeatures::default()));
-        let Some(Authenticated { authorizer, credential: Some(credential), is_unrestricted, connection, .. }) =
+        let Some(caller @ Authenticated { authorizer, credential: Some(credential), is_unrestricted, .. }) =
             self.0.as_deref()
         else {
             return plain(Decision::Unrestricted);
@@ -449,11 +461,7 @@ impl Caller {
         if &**credential.principal.name() == METRICS_SCRAPER {
             return plain(Decision::MetricsScraper { is_allowed: matches!(action, Action::ReadMetrics) });
         }
-        let policies = authorizer.current()?;
-        if !policies.source().are_enforced() {
-            return plain(Decision::NoPolicies { is_allowed: !action.is_privileged() });
-        }
-        let context = RequestContext { connection, runtime: &authorizer.runtime };
+        let (policies, context) = (authorizer.current()?, caller.context());
         let (verdict, mut hidden) = policies.decide(&credential.principal, action, resource, context);
         if let (Resource::Group(group), Verdict::Permitted(_)) = (resource, &verdict)
             && (group.view_version.is_some() || group.is_generated())

@@ -1,7 +1,8 @@
 //! The interface to the language of policies, so that a build can do without Cedar.
 
 use std::fmt::Debug;
-use std::sync::Arc;
+use std::net::IpAddr;
+use std::sync::{Arc, OnceLock};
 
 use chrono::{DateTime, SecondsFormat};
 use granary_catalog::{CatalogView, Policies};
@@ -56,15 +57,34 @@ pub trait PolicyEngine: Debug + Send + Sync {
     fn text_of(&self, id: &str) -> Option<String>;
 }
 
+/// The id of the first statement that has read the address of a request, which was not known.
+pub(crate) type AddressReader = OnceLock<String>;
+
 /// What a policy can read about a request.
 #[derive(Debug, Clone, Copy)]
 pub struct RequestContext<'a> {
-    /// The connection that the request came over.
-    pub connection: &'a ConnectionInfo,
+    pub(crate) connection: &'a ConnectionInfo,
+    /// Set for an explanation without an address.
+    pub(crate) address_reader: Option<&'a AddressReader>,
     pub(crate) runtime: &'a Runtime,
 }
 
 impl RequestContext<'_> {
+    /// The address that the request comes from; `None` in an explanation that was given none.
+    pub fn source_ip(&self) -> Option<IpAddr> {
+        self.address_reader.is_none().then_some(self.connection.source_ip)
+    }
+
+    /// Notes that a statement has failed for lack of the address. False if the address is known.
+    pub fn blames_address(&self, statement: &str) -> bool {
+        self.address_reader.map(|reader| reader.get_or_init(|| statement.to_owned())).is_some()
+    }
+
+    /// Whether the connection has TLS.
+    pub fn is_tls(&self) -> bool {
+        self.connection.is_tls
+    }
+
     /// The present time, in RFC 3339 with milliseconds and `Z`.
     pub fn time(&self) -> String {
         time_text(self.runtime.now_millis())

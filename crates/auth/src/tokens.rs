@@ -161,16 +161,22 @@ impl IssuerKeys {
 fn verified_claims(token: &str, algorithm: Algorithm, key: &DecodingKey, issuer: &Issuer) -> Result<Value, Error> {
     let mut validation = Validation::new(algorithm);
     validation.set_issuer(&[&issuer.issuer]);
-    validation.set_audience(&[&issuer.audience]);
-    validation.set_required_spec_claims(&["iss", "aud"]);
+    validation.validate_aud = false;
+    validation.set_required_spec_claims(&["iss"]);
     // `check_lifetime` does this, by the runtime's clock.
     validation.validate_exp = false;
     let decoded = jsonwebtoken::decode(token, key, &validation).map_err(|error| match error.kind() {
-        Cause::InvalidAudience => refused("it is for another audience"),
         Cause::MissingRequiredClaim(claim) => refused(&format!("it lacks the claim {claim}")),
         _ => refused("its signature is wrong"),
     });
-    Ok(decoded?.claims)
+    let claims: Value = decoded?.claims;
+    // Cognito's access tokens name their audience only as the client.
+    let audience = claims.get("aud").or(claims.get("client_id")).ok_or_else(|| refused("it lacks the claim aud"))?;
+    let is_ours = |it: &Value| *it == issuer.audience;
+    match is_ours(audience) || audience.as_array().is_some_and(|all| all.iter().any(is_ours)) {
+        true => Ok(claims),
+        false => Err(refused("it is for another audience")),
+    }
 }
 
 /// Returns when the token expires, in milliseconds since the Unix epoch.
@@ -185,21 +191,38 @@ fn check_lifetime(claims: &Value, now_ms: u64) -> Result<u64, Error> {
 
 fn principal_of(claims: &Value, issuer: &Issuer) -> Result<Principal, Error> {
     let claim = issuer.principal_claim.as_deref().unwrap_or("sub");
-    let name = claims[claim].as_str().filter(|name| !name.is_empty());
+    let name = find_claim(claims, claim).and_then(Value::as_str).filter(|name| !name.is_empty());
     let name = name.ok_or_else(|| refused(&format!("it lacks the claim {claim}")))?;
     if claim == "email" && claims.get("email_verified").is_some_and(|it| it != true && it != "true") {
         return Err(refused("its email address is not verified"));
     }
-    let mut roles: Vec<String> = match issuer.roles_claim.as_ref().map(|claim| &claims[claim]) {
-        Some(Value::Array(roles)) => roles.iter().filter_map(Value::as_str).map(str::to_owned).collect(),
-        Some(Value::String(role)) => vec![role.clone()],
-        _ => Vec::new(),
-    };
+    let mut roles = issuer.roles_claim.as_ref().map_or(Ok(Vec::new()), |claim| roles_of(claims, claim))?;
     if let Some((namespace, _)) = name.strip_prefix("system:serviceaccount:").and_then(|rest| rest.split_once(':')) {
         roles.push(format!("system:serviceaccounts:{namespace}"));
     }
     let prefixed = |name: &str| format!("{}:{name}", issuer.name);
     Principal::new(&prefixed(name), roles.iter().map(|role| prefixed(role))).map_err(|error| refused(&error.message))
+}
+
+/// A claim by its name, or by a path such as `realm_access.roles`. Names may have dots too.
+fn find_claim<'a>(claims: &'a Value, path: &str) -> Option<&'a Value> {
+    let nested = |(dot, _)| find_claim(claims.get(&path[..dot])?, &path[dot + 1..]);
+    claims.get(path).or_else(|| path.match_indices('.').find_map(nested))
+}
+
+/// Roles that cannot be read refuse the token, because a `forbid` for a role would miss its holder.
+fn roles_of(claims: &Value, claim: &str) -> Result<Vec<String>, Error> {
+    let roles = match find_claim(claims, claim) {
+        // As Entra ID does for a user with many groups.
+        None if claims["_claim_names"].get(claim).is_some() => {
+            return Err(refused(&format!("its claim {claim} must be fetched from elsewhere")));
+        }
+        None | Some(Value::Null) => &[],
+        Some(Value::Array(roles)) => &roles[..],
+        Some(role) => std::slice::from_ref(role),
+    };
+    let roles: Option<Vec<_>> = roles.iter().map(|role| role.as_str().map(str::to_owned)).collect();
+    roles.ok_or_else(|| refused(&format!("its claim {claim} is neither a text nor a list of texts")))
 }
 
 fn refused(reason: &str) -> Error {

@@ -15,7 +15,7 @@ use std::sync::{Arc, OnceLock};
 
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
-use granary_auth::{Action, Caller, Resource};
+use granary_auth::{Action, Caller, Operation, Resource};
 use granary_catalog::CatalogView;
 use granary_query::{authorize_files, count_file_read, may_read_files};
 use granary_types::names::fold_case;
@@ -82,7 +82,7 @@ impl ObjectAccess {
                 Action::S3GetObject | Action::S3GetObjectTagging | Action::S3ListBucket => {
                     authorize_files(&self.caller, group)?
                 }
-                _ => self.caller.authorize_whole_rows(group)?,
+                _ => _ = self.caller.authorize_operation(Operation::LOAD, Resource::Group(group))?,
             }
         }
         if self.is_foreign_result(path) {

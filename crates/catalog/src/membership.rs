@@ -11,7 +11,9 @@ use crate::{Error, ReplicaEntry};
 /// raises it, and may be written only once [`Membership::check_version`] allows that.
 ///
 /// A cluster has version 0 while it is being created. The first release has version 12.
-pub const CLUSTER_VERSION: u32 = 12;
+pub const CLUSTER_VERSION: u32 = 13;
+/// From this version on, a cluster without policies permits nothing.
+pub const DENY_BY_DEFAULT_VERSION: u32 = 13;
 
 /// The changes of a cluster that are requested or in progress.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

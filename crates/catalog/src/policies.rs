@@ -16,7 +16,8 @@ const TOTAL_BYTES_MAX: usize = 4 << 20;
 /// All policies.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Policies {
-    /// The version of the catalog at their last change; 0 if there never was one.
+    /// The version of the catalog at their last change, or at the creation of the cluster. 0 while the cluster
+    /// [awaits inherited policies](crate::CatalogView::awaits_inherited_policies).
     pub version: u64,
     /// The policies.
     pub by_name: BTreeMap<String, Policy>,
@@ -26,11 +27,6 @@ impl Policies {
     /// The policies as of a version.
     pub fn new(version: u64, policies: impl IntoIterator<Item = Policy>) -> Self {
         Self { version, by_name: policies.into_iter().map(|policy| (policy.name.clone(), policy)).collect() }
-    }
-
-    /// Whether requests are denied by default. Deleting the last policy does not end that.
-    pub fn are_enforced(&self) -> bool {
-        self.version > 0
     }
 
     /// The policy called `name`.
@@ -55,6 +51,12 @@ impl Policies {
         self.by_name.insert(policy.name.clone(), policy.clone());
         self.version = index;
         Ok(())
+    }
+
+    pub(crate) fn inherit(&mut self, index: u64, policies: &[Policy]) {
+        if self.version == 0 {
+            *self = Self::new(index, policies.iter().cloned());
+        }
     }
 
     pub(crate) fn delete(&mut self, index: u64, name: &str) -> Result<(), Error> {

@@ -173,6 +173,10 @@ impl CatalogState {
             Command::DeletePolicy(name) => {
                 Arc::make_mut(&mut self.policies).delete(index, name).map(|()| Outcome::Done(true))
             }
+            Command::InheritPolicies(inherited) => {
+                Arc::make_mut(&mut self.policies).inherit(index, &inherited.policies);
+                Ok(Outcome::Done(true))
+            }
             Command::SetWarehouse(set) => self.set_warehouse(set).map(|()| Outcome::Done(true)),
             Command::SetQuota(quota) => Arc::make_mut(&mut self.quotas).set(quota).map(|()| Outcome::Done(true)),
             Command::DeleteQuota(owner) => Arc::make_mut(&mut self.quotas).delete(owner).map(|()| Outcome::Done(true)),
@@ -192,7 +196,7 @@ impl CatalogState {
             Command::AdvanceRestore(advance) => self.advance_restore(advance).map(|()| Outcome::Done(true)),
             Command::Membership(command) => {
                 let change = command.change.as_ref().filter(|change| moves::is_supported(change));
-                self.change_membership(change.ok_or(UnknownCommand { index })?).map(|()| Outcome::Done(true))
+                self.change_membership(index, change.ok_or(UnknownCommand { index })?).map(|()| Outcome::Done(true))
             }
         };
         if outcome.is_ok() && batch::changes_definitions(command) {

@@ -218,6 +218,12 @@ impl CatalogView {
         &self.policies
     }
 
+    /// Whether the cluster is from before version 13 and never had a policy, so that every authenticated caller had nearly
+    /// all permissions. A router turns these permissions into policies.
+    pub fn awaits_inherited_policies(&self) -> bool {
+        self.membership().is_formed() && self.policies().version == 0
+    }
+
     /// A copy in which only these of the feature groups are listed and can be found by name.
     #[must_use]
     pub fn with_only(&self, listed: Vec<Arc<FeatureGroup>>) -> Self {

@@ -41,8 +41,7 @@ impl Context {
             return Err(ApiError::new(ErrorKind::NotFound, message).into());
         }
         for group in &groups {
-            caller.authorize(Action::DropFeatureGroup, Resource::Group(group))?;
-            caller.authorize_removal(group)?;
+            caller.authorize_operation(granary_auth::Operation::of(Action::DropFeatureGroup), Resource::Group(group))?;
         }
         Ok(self.drop_operation(request, groups))
     }

@@ -19,7 +19,7 @@ mod transform;
 use std::sync::Arc;
 
 use futures::TryStreamExt;
-use granary_auth::{Action, Caller};
+use granary_auth::{Action, Caller, Resource};
 use granary_ingest::LocalZone;
 use granary_offline_store::{
     Load, LoadHistory, LoadOutcome, LoadRecord, LoadState, OfflineTable, PastLoad, merge_stamp,
@@ -184,11 +184,9 @@ impl Context {
     async fn group_to_load(&self, caller: &Caller, options: &LoadOptions) -> Result<Arc<FeatureGroup>, Error> {
         let group = self.query.current_group(caller, Action::WriteHistory, &options.feature_group).await?;
         group.check_not_view("loaded")?;
-        let protected = caller.protected_features(&group)?;
         match merged_features(&group, &options.merged_features)? {
-            Some(merged) => protected.check_writable(merged, "leave the feature out of the merge")?,
-            None => protected
-                .check_unprotected(protected.ordinals(), "a load writes every feature, unless it is a merge")?,
+            Some(merged) => caller.protected_features(&group)?.check_writable(merged, "leave the feature out of the merge")?,
+            None => _ = caller.authorize_operation(granary_auth::Operation::LOAD, Resource::Group(&group))?,
         }
         check_path_name("the id of a load", &options.load_id)?;
         if options.online {

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use granary_auth::{Action, Caller, Resource};
+use granary_auth::{Action, Caller, Operation, Resource};
 use granary_catalog::CatalogView;
 use granary_proto::internal::job_input::Request;
 use granary_types::{ApiError, FeatureGroup, FeatureOrdinal};
@@ -62,7 +62,7 @@ impl Permissions {
         caller.authorize(self.action, Resource::Group(group))?;
         match &self.features {
             FeatureRights::Removal => caller.authorize_removal(group),
-            FeatureRights::WholeRows(written) if *written == group.reference() => caller.authorize_whole_rows(group),
+            FeatureRights::WholeRows(written) if *written == group.reference() => caller.authorize_operation(Operation::LOAD, Resource::Group(group)).map(drop),
             FeatureRights::Merge { written, protected } => {
                 let now = caller.protected_features(group)?;
                 let written = written.iter().filter_map(|name| group.schema.by_name(name)).map(|it| it.ordinal);

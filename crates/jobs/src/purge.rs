@@ -128,8 +128,9 @@ impl Context {
         }
         let catalog = Arc::clone(&self.catalog.borrow());
         groups.extend(catalog.groups_with_versions().filter(|group| group.name.eq_ignore_ascii_case(name)).cloned());
-        groups.iter().try_for_each(|group| caller.authorize(Action::PurgeRecord, Resource::Group(group)))?;
-        groups.iter().try_for_each(|group| caller.authorize_removal(group))?;
+        for group in &groups {
+            caller.authorize_operation(granary_auth::Operation::of(Action::PurgeRecord), Resource::Group(group))?;
+        }
         Ok(groups)
     }
 

@@ -55,10 +55,7 @@ impl Context {
         let group = self.query.current_group(caller, action, &request.feature_group).await?;
         group.check_not_view("reverted")?;
         authorize_files(caller, &group)?;
-        caller.authorize_whole_rows(&group)?;
-        for action in [Action::PutRecord, Action::DeleteRecord] {
-            caller.authorize(action, Resource::Group(&group))?;
-        }
+        caller.authorize_operation(granary_auth::Operation::REVERT, Resource::Group(&group))?;
         if request.written_from_us >= request.written_until_us {
             return Err(ApiError::invalid("the period of a revert must begin before it ends").into());
         }

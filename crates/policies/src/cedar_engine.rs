@@ -33,7 +33,7 @@ impl PartialDecision {
         match self.remaining.as_deref() {
             None => self.verdict.clone(),
             Some((policies, entities)) => {
-                evaluate(policies, entities, entities::context(context)).max(self.verdict.clone())
+                evaluate(policies, entities, Some(context)).max(self.verdict.clone())
             }
         }
     }
@@ -232,13 +232,14 @@ impl CedarEngine {
             return PartialDecision { verdict: Verdict::NotPermitted, remaining: None };
         }
         let entities = RequestEntities::new(principal, action, resource, &self.arn_prefix);
-        let verdict = evaluate(&fixed, &entities, Context::empty());
+        let verdict = evaluate(&fixed, &entities, None);
         PartialDecision { verdict, remaining: (!remaining.is_empty()).then(|| Box::new((remaining, entities))) }
     }
 }
 
 /// Cedar skips a statement that fails, as by an overflow. Here a `forbid` that fails forbids.
-fn evaluate(policies: &PolicySet, entities: &RequestEntities, context: Context) -> Verdict {
+fn evaluate(policies: &PolicySet, entities: &RequestEntities, request: Option<RequestContext<'_>>) -> Verdict {
+    let context = request.map_or_else(Context::empty, entities::context);
     let response =
         cedar_policy::Authorizer::new().is_authorized(&entities.request(context), policies, &entities.entities);
     let verdict_of = |id: &PolicyId| match policies.policy(id).map(cedar_policy::Policy::effect) {
@@ -246,7 +247,9 @@ fn evaluate(policies: &PolicySet, entities: &RequestEntities, context: Context) 
         _ => Verdict::Forbidden(AsRef::<str>::as_ref(id).into()),
     };
     let failed = response.diagnostics().errors().map(|AuthorizationError::PolicyEvaluationError(error)| {
-        tracing::warn!(%error, "a statement of a policy cannot be evaluated");
+        if !request.is_some_and(|request| request.blames_address(error.policy_id().as_ref())) {
+            tracing::warn!(%error, "a statement of a policy cannot be evaluated");
+        }
         verdict_of(error.policy_id())
     });
     let failed = failed.filter(|verdict| matches!(verdict, Verdict::Forbidden(_)));

@@ -37,7 +37,8 @@ fn entity_of(resource: Resource<'_>, arn_prefix: &str) -> Entity {
     tags.retain(|key, _| !key.starts_with(TAG_ALIAS_PREFIX));
     let aliases = tags.iter().map(|(key, value)| text(&case_insensitive_tag(key), value));
     let tags: BTreeMap<_, _> = tags.iter().map(|(key, value)| text(key, value)).chain(aliases).collect();
-    Entity::new_with_tags(uid_of(resource), [text("name", name), text("arn", &arn)], parent_of(resource), tags)
+    let attributes = [text("name", name), text("arn", &arn), text("lower_case_arn", &arn.to_lowercase())];
+    Entity::new_with_tags(uid_of(resource), attributes, parent_of(resource), tags)
         .expect("texts can be evaluated")
 }
 
@@ -65,11 +66,10 @@ impl RequestEntities {
 }
 
 pub(crate) fn context(request: RequestContext<'_>) -> Context {
-    let connection = request.connection;
     // Cedar does not parse the mixed notation that Rust writes for an IPv4 address in IPv6.
-    let ip = RestrictedExpression::new_ip(connection.source_ip.to_canonical().to_string());
+    let ip = request.source_ip().map(|ip| ("source_ip", RestrictedExpression::new_ip(ip.to_canonical().to_string())));
     let time = RestrictedExpression::new_datetime(request.time());
-    let pairs = [("source_ip", ip), ("time", time), ("tls", RestrictedExpression::new_bool(connection.is_tls))];
+    let pairs = [("time", time), ("tls", RestrictedExpression::new_bool(request.is_tls()))].into_iter().chain(ip);
     // Without a context, statements that read it fail, which never permits anything.
     Context::from_pairs(pairs.map(|(name, value)| (name.to_owned(), value))).unwrap_or_else(|_| Context::empty())
 }

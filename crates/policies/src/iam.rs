@@ -1,6 +1,6 @@
 //! Translates AWS's identity-based IAM policy documents into Cedar.
 //!
-//! Each IAM statement becomes one Cedar statement that applies to the same requests. Nothing is approximated: a
+//! Each IAM statement becomes one Cedar statement that applies to the same requests, or that denies more. A
 //! document with anything that Cedar cannot express is refused, and the error names all such parts.
 
 mod actions;
@@ -177,7 +177,7 @@ fn translate_statement(statement: &Object, id: &str, options: &Options, report: 
         report.note_here("left out, because it has none of Granary's actions");
         return None;
     }
-    let mut clauses = Vec::from_iter(resources.map(|patterns| resources::translate(&patterns, report)));
+    let mut clauses = Vec::from_iter(resources.map(|patterns| resources::translate(&patterns, effect, report)));
     if let Some(block) = statement.get("Condition") {
         let matched = actions.as_ref().map(|it| it.matched.as_slice()).unwrap_or_default();
         clauses.extend(condition::translate(block, matched, report));

@@ -17,7 +17,7 @@ use arrow::array::{RecordBatch, new_null_array};
 use arrow::compute::{cast, concat_batches};
 use arrow::datatypes::{FieldRef, Schema, SchemaRef};
 use futures::future::try_join_all;
-use granary_auth::{Action, Caller, Resource};
+use granary_auth::{Action, Caller, Operation, Resource};
 use granary_offline_store::arrow_schema;
 use granary_proto::convert::status_of;
 use granary_proto::internal::RestorePhase;
@@ -254,8 +254,7 @@ impl Subscription {
             .group_by_id(self.group)
             .filter(|group| catalog.group(&group.name).is_some_and(|it| it.id == group.id));
         let group = group.ok_or_else(|| ApiError::new(ErrorKind::NotFound, "the feature group was deleted"))?;
-        self.caller.authorize(Action::RunQuery, Resource::Cluster)?;
-        let hidden = self.caller.authorize_read(Action::ReadHistory, group)?;
+        let hidden = self.caller.authorize_operation(Operation::SQL, Resource::Group(group))?;
         let named = self
             .feature_names
             .iter()

@@ -8,6 +8,7 @@ mod definitions;
 pub(crate) mod feature_groups;
 pub(crate) mod feature_services;
 mod feature_views;
+mod grants;
 mod indirect_access;
 pub(crate) mod policies;
 mod quotas;

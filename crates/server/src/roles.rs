@@ -19,6 +19,7 @@ pub mod dev;
 mod flood_threads;
 #[cfg(feature = "kafka")]
 mod kafka;
+mod inherited_policies;
 mod key_uses;
 #[cfg(feature = "offline")]
 mod kms;

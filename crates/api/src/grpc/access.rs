@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use std::time::Duration;
 
-use granary_auth::{AccessControl, Action, Caller, Principal, Resource, ResourceType};
+use granary_auth::{AccessControl, Action, Caller, Operation, Resource, ResourceType};
 use granary_proto::convert::status_of;
 use granary_proto::v1;
 use granary_proto::v1::access_server::Access;
 use granary_router::{GuardedRouter, Router};
-use granary_types::{Error, ErrorKind, FeatureGroup};
+use granary_types::{Error, FeatureGroup};
 use tonic::{Request, Response, Status};
 
 use super::router_for;
@@ -66,12 +66,8 @@ impl Access for AccessService {
 
     async fn put_policy(&self, request: Request<v1::PutPolicyRequest>) -> Reply<v1::PutPolicyResponse> {
         let router = router_for(&self.router, &request).await?;
-        let warning = if self.access.allows_anonymous() {
-            Some("this router admits callers without credentials, and no policy applies to them")
-        } else {
-            let is_first = !router.catalog().policies().are_enforced();
-            is_first.then_some("with the first policy, everything that no statement permits is denied")
-        };
+        let warning = "this router admits callers without credentials, and no policy applies to them";
+        let warning = self.access.allows_anonymous().then_some(warning);
         router.put_policy(request.into_inner()).await.map_err(|error| status_of(&error))?;
         self.wait_until_applied(&router).await?;
         Ok(Response::new(v1::PutPolicyResponse { warnings: warning.into_iter().map(str::to_owned).collect() }))
@@ -84,10 +80,24 @@ impl Access for AccessService {
         Ok(Response::new(v1::DeletePolicyResponse {}))
     }
 
+    async fn grant(&self, request: Request<v1::GrantRequest>) -> Reply<v1::GrantResponse> {
+        let router = router_for(&self.router, &request).await?;
+        let policies = router.grant(&self.access, request.get_ref()).await.map_err(|error| status_of(&error))?;
+        self.wait_until_applied(&router).await?;
+        Ok(Response::new(v1::GrantResponse { policies }))
+    }
+
+    async fn revoke(&self, request: Request<v1::GrantRequest>) -> Reply<v1::GrantResponse> {
+        let router = router_for(&self.router, &request).await?;
+        let policies = router.revoke(&self.access, request.get_ref()).await.map_err(|error| status_of(&error))?;
+        self.wait_until_applied(&router).await?;
+        Ok(Response::new(v1::GrantResponse { policies }))
+    }
+
     async fn list_policies(&self, request: Request<v1::ListPoliciesRequest>) -> Reply<v1::ListPoliciesResponse> {
         let all = router_for(&self.router, &request).await?.policies().map_err(|error| status_of(&error))?;
         let policies = all.by_name.values().cloned().collect();
-        Ok(Response::new(v1::ListPoliciesResponse { policies, enforced: all.are_enforced() }))
+        Ok(Response::new(v1::ListPoliciesResponse { policies, enforced: !self.access.allows_anonymous() }))
     }
 
     async fn explain(&self, request: Request<v1::ExplainRequest>) -> Reply<v1::ExplainResponse> {
@@ -114,8 +124,8 @@ pub fn explain_decision(
     request: &v1::ExplainRequest,
 ) -> Result<v1::ExplainResponse, Error> {
     router.caller().authorize(Action::ReadPolicies, Resource::Cluster)?;
-    let action = Action::find(&request.action).ok_or_else(|| Action::unknown(&request.action))?;
-    let caller = impersonate(access, router, request)?;
+    let operation = Operation::find(&request.action)?;
+    let (action, caller) = (operation.action(), impersonate(access, router, request)?);
     let (catalog, name) = (router.catalog(), request.resource.as_str());
     let resource = match action.resource_type() {
         ResourceType::Cluster => Resource::Cluster,
@@ -130,7 +140,7 @@ pub fn explain_decision(
             ));
         }
     };
-    let explanation = caller.explain(action, resource)?;
+    let explanation = caller.explain(operation, resource)?;
     let group = catalog.group(name).filter(|_| explanation.is_allowed);
     let hidden = group.into_iter().flat_map(|group| group.schema.all_features_ever()).filter_map(|feature| {
         let statement_id = explanation.hidden.forbidden_by(feature.ordinal)?.to_string();
@@ -139,6 +149,7 @@ pub fn explain_decision(
     let hidden_features = hidden.collect();
     let written = group.filter(|_| action.group() == Action::WriteFeature.group());
     let unwritable_features = written.map(|group| unwritable(&caller, group)).transpose()?.unwrap_or_default();
+    caller.check_address_unread()?;
     let (statement_id, statement) = explanation.statement.unwrap_or_default();
     let is_unknown = matches!(resource, Resource::NewGroup(..));
     let reason =
@@ -157,14 +168,10 @@ fn unwritable(caller: &Caller, group: &Arc<FeatureGroup>) -> Result<Vec<v1::Hidd
 }
 
 fn impersonate(access: &AccessControl, router: &Router, request: &v1::ExplainRequest) -> Result<Caller, Error> {
-    let mut connection = router.caller().connection().cloned().unwrap_or_default();
-    if !request.source_ip.is_empty() {
-        let invalid = |_| Error::new(ErrorKind::Invalid, format!("{:?} is not an IP address", request.source_ip));
-        connection.source_ip = request.source_ip.parse().map_err(invalid)?;
-    }
-    let keys = access.keys();
-    let roles = keys.roles_of(&request.principal, access.runtime().now_millis()).chain(request.roles.iter().cloned());
-    Ok(access.impersonate(Principal::new(&request.principal, roles)?, &connection))
+    let invalid = |_| Error::invalid(format!("{:?} is not an IP address", request.source_ip));
+    let source_ip = (!request.source_ip.is_empty()).then(|| request.source_ip.parse()).transpose().map_err(invalid)?;
+    let is_tls = router.caller().connection().is_some_and(|connection| connection.is_tls);
+    access.impersonate(&request.principal, &request.roles, source_ip, is_tls)
 }
 
 fn roles(caller: &Caller) -> Vec<String> {

@@ -7,7 +7,7 @@ use granary_types::{Error, FeatureGroup, FeatureOrdinal};
 use super::{Caller, Decision};
 use crate::action::Action;
 use crate::decision::{HiddenFeatures, Verdict};
-use crate::policy_engine::RequestContext;
+use crate::operation::FeatureRule;
 use crate::principal::METRICS_SCRAPER;
 use crate::resource::Resource;
 
@@ -31,8 +31,7 @@ impl Caller {
         if let (Some(caller), Some(principal)) = (&self.0, self.principal())
             && !self.is_unrestricted()
         {
-            let policies = caller.authorizer.current()?;
-            let context = RequestContext { connection: &caller.connection, runtime: &caller.authorizer.runtime };
+            let (policies, context) = (caller.authorizer.current()?, caller.context());
             if policies.may_forbid_features() {
                 hidden = policies.forbidden_features(principal, Action::ReadFeature, group, context);
                 unwritable = policies.forbidden_features(principal, Action::WriteFeature, group, context);
@@ -64,18 +63,19 @@ impl Caller {
     /// # Errors
     /// `Forbidden` unless the caller may write every feature.
     pub fn authorize_removal(&self, group: &Arc<FeatureGroup>) -> Result<(), Error> {
-        let protected = self.protected_features(group)?;
-        protected.check_writable(protected.ordinals(), "this operation removes the values of every feature")
+        self.authorize_all_features(FeatureRule::Removal, group)
     }
 
-    /// Checks the permission to write whole rows into the history of a group.
-    ///
-    /// # Errors
-    /// `Forbidden` without `WriteHistory`, or if a feature is protected.
-    pub fn authorize_whole_rows(&self, group: &Arc<FeatureGroup>) -> Result<(), Error> {
-        self.authorize(Action::WriteHistory, Resource::Group(group))?;
+    pub(super) fn authorize_all_features(&self, rule: FeatureRule, group: &Arc<FeatureGroup>) -> Result<(), Error> {
+        if rule == FeatureRule::Named {
+            return Ok(());
+        }
         let protected = self.protected_features(group)?;
-        protected.check_unprotected(protected.ordinals(), "this operation writes every feature")
+        let all = protected.ordinals();
+        match rule {
+            FeatureRule::Removal => protected.check_writable(all, "this operation removes the values of every feature"),
+            _ => protected.check_unprotected(all, "this operation writes every feature, unless it is a merge"),
+        }
     }
 }
 
@@ -144,6 +144,6 @@ impl ProtectedFeatures<'_> {
         let feature = self.group.schema.all_features_ever().find(|it| it.ordinal == ordinal);
         let resource = Resource::Feature(self.group, feature.expect("the decision was made for this group"));
         let reason = Decision::ByPolicies(Verdict::Forbidden(Arc::clone(id))).reason();
-        Err(self.caller.refuse(action, resource, &format!("{reason}; {hint}")))
+        Err(self.caller.refuse_by(Some(id), action, resource, &format!("{reason}; {hint}")))
     }
 }

@@ -39,10 +39,14 @@ fn key_pair(seed: u8) -> Ed25519KeyPair {
 }
 
 async fn start() -> (AccessControl, Arc<ManualClock>, NamedTempFile) {
+    start_with_roles_in("groups").await
+}
+
+async fn start_with_roles_in(claim: &str) -> (AccessControl, Arc<ManualClock>, NamedTempFile) {
     let file = NamedTempFile::new().expect("a temporary file");
     let key = json!({ "kty": "OKP", "crv": "Ed25519", "x": URL_SAFE_NO_PAD.encode(key_pair(SEED).public_key()) });
     std::fs::write(&file, json!({ "keys": [{ "kty": "of-the-future" }, key] }).to_string()).expect("written");
-    let issuer = "issuer = 'i', audience = 'granary', algorithms = ['EdDSA'], roles_claim = 'groups'";
+    let issuer = format!("issuer = 'i', audience = 'granary', algorithms = ['EdDSA'], roles_claim = '{claim}'");
     let issuers =
         Issuer::parse_all(&format!("sso = {{ {issuer}, jwks_file = {:?} }}", file.path())).expect("an issuer");
     let clock = Arc::new(ManualClock(1_000.into()));
@@ -71,10 +75,25 @@ async fn a_token_names_a_principal_of_its_issuer_until_it_expires() {
     let principal = caller.principal().expect("not anonymous");
     assert_eq!(&**principal.name(), "sso:admin");
     assert!(principal.roles().contains("sso:hr") && !caller.is_unrestricted());
+    assert_eq!(caller.may(Action::Search, Resource::Cluster), Ok(false), "no policy permits it");
     for (now, is_valid) in [(1_999, true), (2_000, false)] {
         clock.0.store(now, Ordering::SeqCst);
         assert_eq!(send(&access, SEED, "EdDSA", json!({})).await.is_ok(), is_valid);
-        assert_eq!(caller.may(Action::Search, Resource::Cluster), Ok(is_valid));
+        assert_eq!(caller.is_valid(), is_valid);
+    }
+}
+
+#[tokio::test]
+async fn tokens_are_read_as_their_issuers_write_them() {
+    for (claim, changes) in [
+        ("realm_access.roles", json!({ "aud": ["account", "granary"], "realm_access": { "roles": ["ml"] } })),
+        ("resource_access.my.app.roles", json!({ "resource_access": { "my.app": { "roles": ["ml"] } } })),
+        ("https://example.org/roles", json!({ "https://example.org/roles": "ml" })),
+        ("cognito:groups", json!({ "aud": null, "client_id": "granary", "cognito:groups": ["ml"] })),
+    ] {
+        let (access, _, _file) = start_with_roles_in(claim).await;
+        let caller = send(&access, SEED, "EdDSA", changes).await.expect(claim);
+        assert_eq!(Vec::from_iter(caller.principal().expect("not anonymous").roles()), ["sso:ml"], "{claim}");
     }
 }
 
@@ -87,6 +106,11 @@ async fn wrong_tokens_are_refused_with_the_reason() {
         (SEED, "EdDSA", json!({ "iss": "other" }), "issuer is not configured"),
         (SEED, "EdDSA", json!({ "aud": "other" }), "another audience"),
         (SEED, "EdDSA", json!({ "aud": null }), "lacks the claim aud"),
+        (SEED, "EdDSA", json!({ "aud": null, "client_id": "other" }), "another audience"),
+        (SEED, "EdDSA", json!({ "aud": ["other"], "client_id": "granary" }), "another audience"),
+        (SEED, "EdDSA", json!({ "aud": 7 }), "refused"),
+        (SEED, "EdDSA", json!({ "groups": { "roles": ["hr"] } }), "neither a text nor a list"),
+        (SEED, "EdDSA", json!({ "groups": null, "_claim_names": { "groups": "src1" } }), "from elsewhere"),
         (SEED, "EdDSA", json!({ "exp": null }), "lacks the claim exp"),
         (SEED, "EdDSA", json!({ "sub": null }), "lacks the claim sub"),
         (SEED, "EdDSA", json!({ "nbf": 1_061 }), "not valid yet"),

@@ -3,12 +3,14 @@
 //! A move is started, promoted and finished, or cancelled before its promotion. Each command names the move or replica
 //! that it expects, by an id that is never reused. So a command that is repeated or late has no effect.
 
+use std::sync::Arc;
+
 use granary_proto::internal::membership_command::Change;
 use granary_proto::internal::{RaiseClusterVersion, SetDraining, SetPreferredLeader, StartMove};
 use granary_types::mutants::{Mutant, is_planted};
 use granary_types::{Error, ErrorKind, NodeId, ShardId};
 
-use crate::{CLUSTER_VERSION, CatalogState, FOUNDING_NODE_MAX, ReplicaEntry, ReplicaMove};
+use crate::{CLUSTER_VERSION, CatalogState, DENY_BY_DEFAULT_VERSION, FOUNDING_NODE_MAX, ReplicaEntry, ReplicaMove};
 
 /// Whether this build may apply the change, and the entries that follow it.
 pub(super) fn is_supported(change: &Change) -> bool {
@@ -16,9 +18,9 @@ pub(super) fn is_supported(change: &Change) -> bool {
 }
 
 impl CatalogState {
-    pub(super) fn change_membership(&mut self, change: &Change) -> Result<(), Error> {
+    pub(super) fn change_membership(&mut self, index: u64, change: &Change) -> Result<(), Error> {
         match change {
-            Change::RaiseClusterVersion(raise) => self.raise_cluster_version(raise),
+            Change::RaiseClusterVersion(raise) => self.raise_cluster_version(index, raise),
             _ if !self.membership.is_formed() => {
                 let message = "the cluster cannot be changed while it is being created";
                 return Err(Error::new(ErrorKind::Unavailable, message));
@@ -35,11 +37,14 @@ impl CatalogState {
         Ok(())
     }
 
-    fn raise_cluster_version(&mut self, command: &RaiseClusterVersion) {
+    fn raise_cluster_version(&mut self, index: u64, command: &RaiseClusterVersion) {
         if !self.membership.is_formed() && command.version > 0 {
             self.membership.meta_replicas = command.meta_replicas.iter().map(Into::into).collect();
             // The first replicas of the meta group have the ids of their nodes.
             self.next_replica = self.next_replica.max(FOUNDING_NODE_MAX + 1);
+            if command.version >= DENY_BY_DEFAULT_VERSION {
+                Arc::make_mut(&mut self.policies).inherit(index, &[]);
+            }
         }
         self.membership.cluster_version = self.membership.cluster_version.max(command.version);
     }

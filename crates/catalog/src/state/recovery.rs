@@ -14,7 +14,7 @@ use granary_types::{Error, ErrorKind, FeatureGroup, ShardId};
 
 use super::shards::{first_table, invalid};
 use crate::view::DefinitionsVersion;
-use crate::{CatalogState, Policies, bypasses_kms_key};
+use crate::{CatalogState, DENY_BY_DEFAULT_VERSION, Policies, bypasses_kms_key};
 
 const FORMER_BACKUPS_MAX: usize = 16;
 
@@ -97,11 +97,7 @@ impl CatalogState {
             table: Some(Arc::new(table)),
             key_states: Arc::new(source.key_states.merged_with(&self.key_states)),
             definitions: DefinitionsVersion { index, ..source.definitions },
-            // Version 0 means that there never was a policy.
-            policies: match source.policies.version {
-                0 => Arc::clone(&self.policies),
-                _ => Arc::new(Policies::new(index, source.policies.by_name.values().cloned())),
-            },
+            policies: self.restored_policies(index, &source.policies),
             recovery: Recovery {
                 restoring_shards: (1..=shards).collect(),
                 is_partial: false,
@@ -111,6 +107,16 @@ impl CatalogState {
             },
             ..source
         })
+    }
+
+    /// The policies of a backup. One that never had any leaves those of this cluster, or else the permissions to inherit.
+    fn restored_policies(&self, index: u64, source: &Policies) -> Arc<Policies> {
+        let inherits = self.membership.cluster_version >= DENY_BY_DEFAULT_VERSION && self.policies.by_name.is_empty();
+        match source.version {
+            0 if inherits => Arc::default(),
+            0 => Arc::clone(&self.policies),
+            _ => Arc::new(Policies::new(index, source.by_name.values().cloned())),
+        }
     }
 
     /// Gives the slots of each lost shard to a shard with a new id. Session tokens and the cursors of views name shards

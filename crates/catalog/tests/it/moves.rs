@@ -138,12 +138,27 @@ fn entries_of_moves_keep_their_meaning() {
 #[test]
 fn entries_of_policies_keep_their_meaning() {
     let mut meta = cluster(CLUSTER_VERSION);
-    assert!(!meta.state.view().policies().are_enforced());
     for (entry, text) in [(&b"\x6a\x06\x0a\x01p\x12\x01t"[..], Some("t")), (b"\x72\x01p", None)] {
         assert_eq!(meta.kind(MetaCommand::decode(entry).expect("decodes").command.expect("is known")), DONE);
         let view = CatalogState::from_wire(&meta.state.to_wire()).expect("a snapshot").view();
         assert_eq!(view.policies().get("p").ok().map(|policy| policy.text.as_str()), text);
-        assert!(view.policies().are_enforced());
+        assert!(!view.awaits_inherited_policies());
+    }
+}
+
+#[test]
+fn only_a_cluster_of_the_first_release_inherits_policies_and_only_once() {
+    let policies = vec![granary_proto::v1::Policy { name: "p".into(), ..Default::default() }];
+    let inherit = || Command::InheritPolicies(granary_proto::internal::InheritedPolicies { policies: policies.clone() });
+    for (first_version, inherited) in [(12, 1), (CLUSTER_VERSION, 0)] {
+        let mut meta = cluster(first_version);
+        assert_eq!(meta.kind(raise(CLUSTER_VERSION)), DONE);
+        assert_eq!(meta.state.view().awaits_inherited_policies(), inherited == 1);
+        assert_eq!(meta.kind(inherit()), DONE);
+        assert_eq!(meta.state.view().policies().by_name.len(), inherited);
+        meta.kind(Command::DeletePolicy("p".into()));
+        assert_eq!(meta.kind(inherit()), DONE);
+        assert!(meta.state.view().policies().by_name.is_empty() && !meta.state.view().awaits_inherited_policies());
     }
 }
 

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 
 use super::{Context, print_error, time_text};
 use crate::output;
-use args::{AccessCommand, ExplainArgs, ImportArgs};
+use args::{AccessCommand, ExplainArgs, GrantArgs, ImportArgs};
 
 pub(super) async fn run(context: &Context, command: AccessCommand, runtime: &Runtime) -> anyhow::Result<()> {
     let Context { client, output } = context;
@@ -31,6 +31,15 @@ pub(super) async fn run(context: &Context, command: AccessCommand, runtime: &Run
         AccessCommand::ListKeys => keys::list(context).await,
         AccessCommand::RevokeKey { id } => keys::revoke(context, id).await,
         AccessCommand::ExpireKey { id, expires } => keys::expire(context, id, expires.at_ms(runtime)).await,
+        AccessCommand::Grant { grant, allow_unknown } => {
+            let request = v1::GrantRequest { allow_unknown, ..grant_request(grant) };
+            let granted = client.access.clone().grant(request).await.map_err(|status| client.error(&status))?;
+            write_policy_names(*output, &granted.into_inner().policies, "stored")
+        }
+        AccessCommand::Revoke(grant) => {
+            let revoked = client.access.clone().revoke(grant_request(grant)).await;
+            write_policy_names(*output, &revoked.map_err(|it| client.error(&it))?.into_inner().policies, "deleted")
+        }
         AccessCommand::Put { name, file, allow_unknown, dry_run } => {
             put(context, v1::PutPolicyRequest { name: name.clone(), text: read(&file)?, allow_unknown, dry_run })
                 .await?;
@@ -59,6 +68,15 @@ pub(super) async fn run(context: &Context, command: AccessCommand, runtime: &Run
         AccessCommand::Import(args) => import(context, args).await,
         AccessCommand::Schema => output.write_result(schema_text, || json!({ "schema": schema_text() })),
     }
+}
+
+fn grant_request(GrantArgs { who, role, groups }: GrantArgs) -> v1::GrantRequest {
+    v1::GrantRequest { grantee: who, role, feature_groups: groups, allow_unknown: false }
+}
+
+fn write_policy_names(output: output::Output, names: &[String], state: &str) -> anyhow::Result<()> {
+    let text = || names.iter().map(|name| format!("policy {name} is {state}")).collect::<Vec<_>>().join("\n");
+    output.write_result(text, || json!({ state: names }))
 }
 
 async fn who_am_i(Context { client, output }: &Context) -> anyhow::Result<()> {
@@ -93,7 +111,7 @@ fn list_text(output: output::Output, listed: &v1::ListPoliciesResponse) -> Strin
     let row = |it: &v1::Policy| vec![it.name.clone(), time_text(it.updated_at_ms), it.updated_by.clone()];
     match (&listed.policies[..], listed.enforced) {
         ([], false) if !output.is_csv() => {
-            "no policy has been put yet: every caller who gets in may read and change all data".to_owned()
+            "there are no policies, and this server lets everybody do everything".to_owned()
         }
         ([], true) if !output.is_csv() => "there are no policies: only administrators may do anything".to_owned(),
         (policies, _) => output.list(&["name", "updated", "by"], &policies.iter().map(row).collect::<Vec<_>>()),

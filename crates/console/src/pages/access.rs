@@ -1,7 +1,7 @@
 //! The page of permissions: who may do what, and why.
 
 use granary_api::explain_decision;
-use granary_auth::{Action, ResourceType};
+use granary_auth::{Action, Operation, ResourceType};
 use granary_catalog::Policies;
 use granary_proto::v1::{ExplainRequest, ExplainResponse};
 use granary_types::Error;
@@ -31,19 +31,20 @@ pub(crate) fn show(visit: &Visit) -> Result<Page, Error> {
 }
 
 fn question(visit: &Visit) -> Markup {
-    let [principal, roles, group] = ["principal", "roles", "group"].map(|name| visit.parameter(name).trim());
+    let [principal, roles, group, address] = ["principal", "roles", "group", "address"].map(|name| visit.parameter(name).trim());
     html! {
         section {
             h2 { "What may a principal do?" }
             form {
-                label { "Principal" input name="principal" value=(principal) required; }
+                label { "Principal, or id of a key" input name="principal" value=(principal) required; }
                 label { "Further roles, with commas" input name="roles" value=(roles); }
                 label { "Feature group, or none for the cluster" input name="group" value=(group); }
+                label { "Address of the request" input name="address" value=(address); }
                 button { "Explain" }
             }
             @if !principal.is_empty() {
-                @match decisions(visit, principal, roles, group) {
-                    Ok(decisions) => (table("Decisions", &["Action", "Decision", "Why"], html! { @for (action, it) in &decisions { (decision_row(*action, it)) } })),
+                @match decisions(visit, [principal, roles, group, address]) {
+                    Ok(decisions) => (table("Decisions", &["Action", "Decision", "Why"], html! { @for (action, it) in &decisions { (decision_row(action, it)) } })),
                     Err(error) => p role="alert" { (badge(false, "invalid")) " " (error) },
                 }
             }
@@ -53,29 +54,29 @@ fn question(visit: &Visit) -> Markup {
 
 fn decisions(
     visit: &Visit,
-    principal: &str,
-    roles: &str,
-    group: &str,
-) -> Result<Vec<(Action, ExplainResponse)>, Error> {
+    [principal, roles, group, address]: [&str; 4],
+) -> Result<Vec<(&'static str, ExplainResponse)>, Error> {
     let router = visit.router();
     let resource_type = if group.is_empty() { ResourceType::Cluster } else { ResourceType::FeatureGroup };
-    let explain = |action: &Action| {
+    let explain = |(name, _): (&'static str, Action)| {
         let request = ExplainRequest {
             principal: principal.to_owned(),
             roles: roles.split(',').map(str::trim).filter(|role| !role.is_empty()).map(str::to_owned).collect(),
-            action: action.name().to_owned(),
+            action: name.to_owned(),
             resource: group.to_owned(),
-            source_ip: String::new(),
+            source_ip: address.to_owned(),
         };
-        Ok((*action, explain_decision(&visit.console.access, &router, &request)?))
+        Ok((name, explain_decision(&visit.console.access, &router, &request)?))
     };
-    Action::ALL.iter().filter(|action| action.resource_type() == resource_type).map(explain).collect()
+    let named = Operation::NAMED.map(|(name, operation)| (name, operation.action()));
+    let all = Action::ALL.iter().map(|action| (action.name(), *action)).chain(named);
+    all.filter(|(_, action)| action.resource_type() == resource_type).map(explain).collect()
 }
 
-fn decision_row(action: Action, decision: &ExplainResponse) -> Markup {
+fn decision_row(action: &str, decision: &ExplainResponse) -> Markup {
     html! {
         tr {
-            th scope="row" { (action.name()) }
+            th scope="row" { (action) }
             td { (badge(decision.allowed, if decision.allowed { "allowed" } else { "denied" })) }
             td {
                 @if decision.statement.is_empty() { (decision.reason) } @else { details { summary { (decision.reason) } pre { (decision.statement) } } }
@@ -92,11 +93,7 @@ fn list(visit: &Visit, policies: &Policies) -> Markup {
     html! {
         section {
             h2 { "Policies" }
-            @if !policies.are_enforced() {
-                p { "No policy has been put yet. Everybody with credentials may do everything but change the cluster and its policies." }
-            } @else {
-                p.muted { "What no statement permits is denied, except to administrators." }
-            }
+            p.muted { "What no statement permits is denied, except to administrators." }
             @for policy in shown {
                 p { strong { (policy.name) } (muted(html! { ", changed " (age(policy.updated_at_ms.cast_signed() * 1_000, visit.now_us())) @if !policy.updated_by.is_empty() { " by " (policy.updated_by) } })) }
                 pre { (policy.text) }

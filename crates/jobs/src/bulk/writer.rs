@@ -95,8 +95,7 @@ impl<'a> BulkWriter<'a> {
 
     /// The permissions that each piece needs.
     pub(crate) fn authorize(caller: &Caller, group: &Arc<FeatureGroup>) -> Result<(), ApiError> {
-        caller.authorize(Action::PutRecord, Resource::Group(group))?;
-        caller.authorize(Action::BatchWriteRecord, Resource::Group(group))
+        caller.authorize_operation(granary_auth::Operation::of(Action::BatchWriteRecord), Resource::Group(group)).map(drop)
     }
 
     /// Asks the shards which stamps new rows may have: later than all acknowledged writes, and not far ahead of any shard.

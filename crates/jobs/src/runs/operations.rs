@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::BoxFuture;
-use granary_auth::{Action, Caller};
+use granary_auth::{Action, Caller, Resource};
 use granary_offline_store::{PastRun, RunLog};
 use granary_proto::internal::job_input::Request;
 use granary_proto::v1::job::Outcome;
@@ -77,7 +77,7 @@ impl Runs {
         let view = self.context.query.current_group(&caller, Action::WriteHistory, &request.name).await?;
         let (schedule, hidden) = (view.as_scheduled()?, caller.authorize_read(Action::ReadHistory, &view)?);
         caller.authorize_features(&view, &hidden, view.value_features().map(|feature| feature.ordinal))?;
-        caller.authorize_whole_rows(&view)?;
+        caller.authorize_operation(granary_auth::Operation::LOAD, Resource::Group(&view))?;
         let (from, to) = (EventTime::from_parts(request.from_s, 0)?, EventTime::from_parts(request.to_s, 0)?);
         let last_due = schedule.last_due(self.clock.now_ms(&self.context).await?);
         let (first, last) = (schedule.end_from(request.from_s), schedule.end_until(request.to_s).min(last_due));

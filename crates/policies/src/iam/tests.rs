@@ -175,6 +175,28 @@ fn a_long_list_of_resources_stays_within_the_depth_limit() {
 }
 
 #[test]
+fn a_restriction_covers_every_account_region_and_case() {
+    let arn = "arn:aws:sagemaker:eu-west-1:123456789012:feature-group/users";
+    let statement = |effect: &str, element: &str| json!({"Effect": effect, "Action": "sagemaker:*", element: arn});
+    for (statements, expected) in [
+        (json!([get_if(&json!({})), statement("Deny", "Resource")]), [false, false, true]),
+        (statement("Allow", "NotResource"), [false, false, true]),
+        (statement("Allow", "Resource"), [false, false, false]),
+        (json!([get_if(&json!({})), statement("Deny", "NotResource")]), [false, false, false]),
+    ] {
+        let translation = translated(&statements);
+        let results = ["users", "Users", "orders"].map(|it| allows(&translation, Action::GetRecord, it, &[]));
+        assert_eq!(results, expected, "{}", translation.cedar);
+    }
+}
+
+#[test]
+fn a_deny_of_a_database_covers_its_tables() {
+    let deny = json!({"Effect": "Deny", "Action": "glue:*", "Resource": "arn:aws:glue:eu-west-1:1:database/hr"});
+    assert!(translated(&deny).cedar.contains(r#"like "arn:aws:glue:*:*:table/hr/*""#));
+}
+
+#[test]
 fn special_characters_stay_text() {
     for text in ["say \"hi\"", "back\\", "two\r\nlines", "it's; // é\u{301}\0"] {
         let key = format!("aws:ResourceTag/{text}");

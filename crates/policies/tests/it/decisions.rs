@@ -3,13 +3,12 @@
 use std::sync::Arc;
 
 use cedar_policy::{Authorizer, Context, Decision, Entities, PolicySet, Request, Schema};
-use granary_auth::{AccessControl, Action, Caller, Principal, Resource, Settings, schema_text};
+use granary_auth::{AccessControl, Action, Caller, Grant, GrantedRole, Operation, Resource, Settings, schema_text};
 use granary_catalog::{CatalogView, Policies};
 use granary_policies::{CedarEngine, policy};
 use granary_proto::convert::feature_group_from_wire;
 use granary_proto::v1;
 use granary_runtime::Runtime;
-use granary_tls::ConnectionInfo;
 use granary_types::{ErrorKind, FeatureGroup, FeatureOrdinal};
 use proptest::prelude::*;
 use proptest::sample::select;
@@ -50,8 +49,7 @@ fn with_policy(text: &str) -> AccessControl {
 }
 
 fn caller(access: &AccessControl, name: &str, role: &str, is_tls: bool) -> Caller {
-    let principal = Principal::new(name, [role.to_owned()]).expect("valid names");
-    access.impersonate(principal, &ConnectionInfo { is_tls, ..ConnectionInfo::default() })
+    access.impersonate(name, &[role.to_owned()], Some([127, 0, 0, 1].into()), is_tls).expect("valid names")
 }
 
 #[test]
@@ -72,10 +70,64 @@ fn without_an_engine_a_policy_lets_only_administrators_in() {
     let check =
         |name| caller(&access, name, "r", false).authorize(Action::Search, Resource::Cluster).map_err(|it| it.kind);
     access.set_policies(Policies::default()).expect("there are none");
-    assert_eq!(check("ann"), Ok(()));
+    assert_eq!(check("ann"), Err(ErrorKind::Forbidden));
     let refusal = access.set_policies(policies(EVERYTHING)).expect_err("there is no engine");
     assert_eq!(refusal.message, "this build of Granary lacks the feature `policies`");
     assert_eq!([check("ann"), check("admin")], [Err(ErrorKind::Unavailable), Ok(())]);
+}
+
+#[test]
+fn a_grant_opens_only_its_groups_and_only_to_its_grantee() {
+    let actions = [Action::ReadHistory, Action::PutRecord, Action::DeleteFeatureGroup];
+    for (role, expected) in [
+        (GrantedRole::Reader, [true, false, false]),
+        (GrantedRole::Writer, [true, true, false]),
+        (GrantedRole::Owner, [true, true, true]),
+    ] {
+        for (grantee, pattern, applies) in
+            [("ann", "users", true), ("role:r", "u*", true), ("ann", "user", false), ("r", "*", false), ("a\"n", "*", false)]
+        {
+            let grant = Grant::new(grantee, role, pattern).expect("valid names");
+            policy::validate(&grant.policy_name(), &grant.policy_text(), None).expect("a valid policy");
+            let (ann, group) = (caller(&with_policy(&grant.policy_text()), "ann", "r", false), group("a"));
+            let allowed = actions.map(|it| ann.authorize_operation(Operation::of(it), Resource::Group(&group)).is_ok());
+            assert_eq!(allowed, expected.map(|it| it && applies), "{grant:?}");
+            assert_eq!(ann.may(Action::ChangePolicies, Resource::Cluster), Ok(false));
+        }
+    }
+}
+
+#[test]
+fn an_explanation_has_all_that_its_operation_needs() {
+    let forbid = |what: &str| format!("{EVERYTHING} @id(\"no\") forbid (principal, {what});");
+    let read_only = forbid(r#"action == Action::"WriteFeature", resource == Feature::"users/city""#);
+    for (text, denied) in [
+        (read_only, "DeleteRecord PurgeRecord DropFeatureGroup WriteHistory Load Revert"),
+        (forbid(r#"action == Action::"RunQuery", resource"#), "ReadHistory Sql"),
+        (forbid(r#"action == Action::"PutRecord", resource"#), "UpdateRecord Revert"),
+    ] {
+        let (ann, group) = (caller(&with_policy(&text), "ann", "r", false), group("a"));
+        let all = "DeleteRecord PurgeRecord DropFeatureGroup WriteHistory Load Revert ReadHistory Sql UpdateRecord Vacuum";
+        for name in all.split(' ') {
+            let found = ann.explain(Operation::find(name).expect(name), Resource::Group(&group)).expect(name);
+            let is_denied = denied.split(' ').any(|it| it == name);
+            let id = found.statement.expect("a statement decides").0;
+            assert_eq!((found.is_allowed, id == "p/no"), (!is_denied, is_denied), "{name}: {}", found.reason);
+        }
+    }
+}
+
+#[test]
+fn an_explanation_asks_for_the_address_only_if_it_is_read() {
+    let inside = r#"unless { context.source_ip.isInRange(ip("10.0.0.0/8")) };"#;
+    let access = with_policy(&format!(r#"{EVERYTHING} forbid (principal, action in Action::"Write", resource) {inside}"#));
+    let explain = |action, address: Option<[u8; 4]>| {
+        let ann = access.impersonate("ann", &[], address.map(Into::into), false).expect("a valid name");
+        ann.explain(Operation::of(action), Resource::Group(&group("a"))).map(|it| it.is_allowed).map_err(|it| it.kind)
+    };
+    assert_eq!(explain(Action::GetRecord, None), Ok(true));
+    assert_eq!(explain(Action::PutRecord, None), Err(ErrorKind::Invalid));
+    assert_eq!([[10, 0, 0, 1], [11, 0, 0, 1]].map(|it| explain(Action::PutRecord, Some(it))), [Ok(true), Ok(false)]);
 }
 
 #[test]
@@ -195,7 +247,7 @@ fn remembered_decisions_equal_those_of_cedar() {
             let (caller, group) = (caller(&access, name, role, tls), group(team));
             let allows = |action, feature| cedar_allows(&set, &actions, situation, action, feature);
             prop_assert_eq!(caller.may(Action::PutRecord, Resource::Group(&group))?, allows(Action::PutRecord, None));
-            let read = caller.explain(Action::GetRecord, Resource::Group(&group))?;
+            let read = caller.explain(Operation::of(Action::GetRecord), Resource::Group(&group))?;
             prop_assert_eq!(read.is_allowed, allows(Action::GetRecord, None));
             let readable = [0, 1, 2, 3].map(|ordinal| !read.hidden.contains(FeatureOrdinal(ordinal)));
             let [salary, city] = ["salary", "city"].map(|feature| allows(Action::ReadFeature, Some(feature)));

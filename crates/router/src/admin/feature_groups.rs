@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use granary_auth::{Action, Resource};
+use granary_auth::{Action, Operation, Resource};
 use granary_catalog::{CatalogView, OfflineDefaults, check_new, resolve_offline};
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::convert::{feature_group_from_wire, features_from_wire, kind_of_code};
@@ -131,7 +131,7 @@ impl Router {
         let is_above = |directory: &str| uri.rsplit('/').skip(2).any(|part| part.eq_ignore_ascii_case(directory));
         for group in self.context.view().groups_with_deleted() {
             if group.offline.as_ref().and_then(|it| it.resolved_uri.rsplit('/').nth(1)).is_some_and(is_above) {
-                self.caller.authorize_whole_rows(group)?;
+                self.caller.authorize_operation(Operation::LOAD, Resource::Group(group))?;
             }
         }
         Ok(())

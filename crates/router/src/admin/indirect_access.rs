@@ -5,7 +5,7 @@
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use granary_auth::{Action, Caller, Resource};
+use granary_auth::{Action, Caller, Operation, Resource};
 use granary_catalog::CatalogView;
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::{CreateGroup, UpdateFeature, UpdateGroup, UpdateTags};
@@ -49,7 +49,8 @@ pub(super) fn authorize(caller: &Caller, catalog: &CatalogView, command: &Comman
             catalog.group(&it.feature_group).map_or(Ok(()), |group| caller.authorize_removal(group))
         }
         Command::DeleteFeatureGroup(it) => {
-            versions(&it.name).into_iter().try_for_each(|group| caller.authorize_removal(group))
+            let delete = |group| caller.authorize_operation(Operation::of(Action::DeleteFeatureGroup), Resource::Group(group));
+            versions(&it.name).into_iter().try_for_each(|group| delete(group).map(drop))
         }
         Command::UpdateTags(UpdateTags { request: Some(it) }) => {
             authorize_push_source(caller, catalog, &it.feature_group, &it.set)?;

@@ -24,6 +24,10 @@ impl Router {
         check_name("policy", &name)?;
         self.sync_catalog(None).await?;
         let view = self.context.view();
+        if view.awaits_inherited_policies() {
+            let message = "the permissions from before the upgrade are not stored yet: upgrade all nodes, and resume paused moves";
+            return Err(Error::new(ErrorKind::Unavailable, message));
+        }
         let updated_by = self.caller.principal().map(|principal| principal.name().to_string()).unwrap_or_default();
         let stored = v1::Policy { name, text, updated_by, updated_at_ms: self.context.runtime.now_millis() };
         let engine = Arc::clone(&self.context.settings.policy_engine);

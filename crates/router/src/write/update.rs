@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use granary_auth::{Action, Resource};
+use granary_auth::{Action, Operation, Resource};
 use granary_proto::convert::write_to_wire;
 use granary_types::expectation::Observed;
 use granary_types::record::{RawValue, RecordUpdate};
@@ -59,7 +59,7 @@ impl Router {
         let deadline = self.context.deadline(command.timeout);
         let names = command.values.iter().map(|(name, _)| name).chain(&command.nulls).map(String::as_str).collect();
         let group = self.group_to_put(&command.group, names).await?;
-        self.caller.authorize(Action::UpdateRecord, Resource::Group(&group))?;
+        self.caller.authorize_operation(Operation::of(Action::UpdateRecord), Resource::Group(&group))?;
         let targets = resolve_targets(&group, command.targets)?;
         if !targets.online {
             return Err(Error::invalid(

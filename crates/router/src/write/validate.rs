@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use granary_auth::{Action, Resource};
+use granary_auth::{Action, Operation, Resource};
 use granary_catalog::CatalogView;
 use granary_placement::slot_of;
 use granary_row::RowView;
@@ -43,10 +43,7 @@ impl Router {
     pub(crate) fn validate_put<T: AsRef<str>>(&self, action: Action, command: PutCommand<T>) -> Result<Write, Error> {
         let group = find_group(&self.context.view(), command.group.as_ref());
         let group = group.map_err(|error| self.caller.conceal_groups(action, error))?;
-        self.caller.authorize(Action::PutRecord, Resource::Group(&group))?;
-        if action != Action::PutRecord {
-            self.caller.authorize(action, Resource::Group(&group))?;
-        }
+        self.caller.authorize_operation(Operation::of(action), Resource::Group(&group))?;
         let (targets, ttl) = (resolve_targets(&group, command.targets)?, resolve_ttl(&group, command.ttl)?);
         let record = EncodedRecord::from_named(&group, command.values, ttl)?;
         let protected = self.caller.protected_features(&group)?;
@@ -60,7 +57,7 @@ impl Router {
     /// # Errors
     /// `Invalid` for values that do not fit the group; `Forbidden` unless the caller may write every feature.
     pub(crate) fn validate_delete(&self, group: &Arc<FeatureGroup>, command: DeleteCommand) -> Result<Write, Error> {
-        self.caller.authorize_removal(group)?;
+        self.caller.authorize_operation(Operation::of(Action::DeleteRecord), Resource::Group(group))?;
         let targets = match group.rejected_messages {
             Some(_) => enabled_targets(group, command.targets)?,
             None => resolve_targets(group, command.targets)?,

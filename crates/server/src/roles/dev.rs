@@ -186,6 +186,7 @@ impl Cluster {
         #[cfg(feature = "offline")]
         let warehouse = offline::open_warehouse(&parts, &data_dir, &with_meta, &nodes).await?;
         let catalog = follow_catalog("dev", &runtime, &addresses, &security, &registry)?;
+        super::inherited_policies::start(&runtime, &security.access, catalog.clone());
 
         // The nodes in this process refuse writes when it runs short of memory, but it should still answer reads.
         let settings = granary_router::Settings { memory: MemoryUse::default(), ..parts.router() };

@@ -20,6 +20,7 @@ pub(super) async fn run(config: Config, runtime: Runtime) -> anyhow::Result<()> 
     let parts = ServiceSettings::new(&config, &runtime);
     parts.measure_memory(&registry)?;
     let catalog = follow_catalog("router", &runtime, &config.cluster.seeds, &security, &registry)?;
+    super::inherited_policies::start(&runtime, &security.access, catalog.clone());
     let settings = parts.router();
     security.reporter.add_memory(settings.memory.clone());
     let router = granary_router::Router::new(runtime.clone(), catalog, settings, &registry);

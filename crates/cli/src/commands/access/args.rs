@@ -42,6 +42,18 @@ pub(crate) enum AccessCommand {
         #[arg(value_name = "TIME", value_parser = Expiry::parse)]
         expires: Expiry,
     },
+    /// Give a ready-made role on feature groups
+    #[command(after_help = "Examples:\n  granary access grant alice reader users orders\n  \
+        granary access grant role:growth owner 'growth_*'")]
+    Grant {
+        #[command(flatten)]
+        grant: GrantArgs,
+        /// Accept a principal without a key, and feature groups that do not exist yet
+        #[arg(long)]
+        allow_unknown: bool,
+    },
+    /// Take back what `grant` has given
+    Revoke(GrantArgs),
     /// Validate a Cedar policy, and create or replace it
     #[command(after_help = "Example:\n  \
         echo 'permit (principal, action in Action::\"Read\", resource);' | granary access put readers -")]
@@ -80,17 +92,29 @@ pub(crate) enum AccessCommand {
 }
 
 #[derive(Debug, Args)]
-pub(crate) struct ExplainArgs {
-    /// Name of the principal
+pub(crate) struct GrantArgs {
+    /// A principal, the id of one of its keys, or role:NAME
     pub(crate) who: String,
-    /// An action, such as GetRecord
+    /// A reader reads records and history, a writer also writes them, and an owner also manages the group
+    #[arg(value_parser = ["reader", "writer", "owner"])]
+    pub(crate) role: String,
+    /// Names of feature groups, in which * stands for any text
+    #[arg(required = true)]
+    pub(crate) groups: Vec<String>,
+}
+
+#[derive(Debug, Args)]
+pub(crate) struct ExplainArgs {
+    /// A principal, or the id of one of its keys
+    pub(crate) who: String,
+    /// An action, such as GetRecord, or one of Sql, Load, Merge, Revert, Optimize and Vacuum
     pub(crate) action: String,
     /// A feature group, a feature service or an ARN; none for actions on the cluster
     pub(crate) resource: Option<String>,
-    /// A role from the principal's token; those of its access keys are known. Can be repeated
+    /// A role from the principal's token; those of an access key are known. Can be repeated
     #[arg(long = "role", value_name = "ROLE")]
     pub(crate) roles: Vec<String>,
-    /// The address that the request would come from [default: yours]
+    /// The address that the request would come from; needed if a statement reads it
     #[arg(long, value_name = "IP")]
     pub(crate) source_ip: Option<IpAddr>,
 }
