@@ -93,6 +93,10 @@ class DeadlineExceeded(GranaryError, TimeoutError):
     """The call took longer than its timeout. A write may have been applied."""
 
 
+class OutcomeUnknown(GranaryError):
+    """A response was lost, and the retry was refused. The write may have been applied: read the record to find out."""
+
+
 class ServerError(GranaryError):
     """The server failed in a way that the caller cannot correct. Report it to an operator."""
 
@@ -181,6 +185,8 @@ def from_rpc(error: grpc.RpcError, endpoint: str) -> GranaryError:
     kind = _BY_STATUS.get(status, ServerError)
     if wait := retry_after(error):
         return Throttled(details, wait)
+    if status is grpc.StatusCode.UNKNOWN and details.startswith("the outcome is unknown"):
+        return OutcomeUnknown(details)
     if kind is Overloaded and is_limit(error):
         kind = LimitExceeded
     if kind is Unauthenticated:

@@ -263,7 +263,7 @@ class _Sender:
                 if failed is None:
                     return response
                 problem = errors.from_kind(failed.code, failed.message)
-            except (errors.Overloaded, errors.Unavailable, errors.DeadlineExceeded) as error:
+            except (errors.Overloaded, errors.Unavailable, errors.DeadlineExceeded, errors.OutcomeUnknown) as error:
                 problem = error
             was_only_throttled &= isinstance(problem, errors.Throttled)
             if was_only_throttled:

@@ -11,7 +11,7 @@ use granary_catalog::{CatalogView, Policies};
 use granary_proto::v1::Policy;
 use granary_quotas::Meters;
 use granary_runtime::Runtime;
-use granary_types::{Error, ErrorKind};
+use granary_types::{Error, ErrorKind, FeatureGroup};
 use serde_json::Value;
 use tokio::sync::watch;
 
@@ -66,6 +66,17 @@ impl Authorizer {
             None => **entry == **principal.name(),
         };
         &**principal.name() == CLUSTER || self.administrators.iter().any(includes)
+    }
+
+    /// Whether Lake Formation keeps a caller from the history of a group. It binds administrators too.
+    pub(crate) fn is_history_closed(&self, group: &FeatureGroup, principal: Option<&Principal>) -> bool {
+        let Some(catalog) = self.catalog.get().filter(|_| principal.is_none_or(|it| &**it.name() != CLUSTER)) else {
+            return false;
+        };
+        let closed = Arc::clone(&catalog.borrow().closed_histories);
+        let inputs = group.view.iter().map(|view| view.source).chain(group.inputs().iter().map(|input| input.group));
+        let mut readers = inputs.chain([group.id]).filter_map(|id| closed.by_feature_group.get(&id.0));
+        readers.any(|readers| principal.is_none_or(|principal| !principal.is_among(readers)))
     }
 
     /// Without a catalog, even an administrator's key may only look at the state of the cluster, which an operator needs

@@ -95,6 +95,8 @@ enum Decision {
     BySource(Verdict),
     /// Rejected messages are refused because of their connection or their target.
     ByOrigin(Verdict),
+    /// Lake Formation has closed the history of the group, or of one of its inputs.
+    ClosedHistory,
 }
 
 impl Decision {
@@ -120,6 +122,7 @@ impl Decision {
     fn reason(&self) -> String {
         match self {
             Self::Unrestricted => "administrators may do everything".to_owned(),
+            Self::ClosedHistory => "the table needs a grant of SELECT in Lake Formation".to_owned(),
             Self::InvalidCredential => "its credentials have expired or were revoked".to_owned(),
             Self::MetricsScraper { .. } => "this principal may read metrics and nothing else".to_owned(),
             Self::ByPolicies(Verdict::NotPermitted) => "no statement permits it".to_owned(),
@@ -446,6 +449,11 @@ impl Caller {
 
     fn decide(&self, action: Action, resource: Resource<'_>) -> Result<(Decision, HiddenFeatures), Error> {
         let plain = |decision| Ok((decision, HiddenFeatures::default()));
+        if let (Action::ReadHistory, Resource::Group(group), Some(caller)) = (action, resource, &self.0)
+            && caller.authorizer.is_history_closed(group, self.principal())
+        {
+            return plain(Decision::ClosedHistory);
+        }
         let Some(caller @ Authenticated { authorizer, credential: Some(credential), is_unrestricted, .. }) =
             self.0.as_deref()
         else {

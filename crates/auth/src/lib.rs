@@ -37,5 +37,5 @@ pub use grants::{Grant, GrantedRole};
 pub use issuer::Issuer;
 pub use operation::Operation;
 pub use policy_engine::{NoPolicyEngine, PolicyEngine, RequestContext};
-pub use principal::{ADMIN, CLUSTER, Principal};
+pub use principal::{ADMIN, CLUSTER, Principal, is_iam_role_name};
 pub use resource::Resource;

@@ -4,8 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use granary_proto::internal::HistoryReaders;
 use granary_runtime::Runtime;
 use granary_types::Error;
+use md5::{Digest, Md5};
 use ring::digest::{Context, SHA256};
 
 /// The name of the first administrator.
@@ -58,10 +60,32 @@ impl Principal {
         self.digest
     }
 
+    /// Its name as that of an IAM role, which SDKs take for their own. A hash keeps a name that IAM would refuse apart from
+    /// similar names.
+    pub fn iam_role(&self) -> String {
+        if is_iam_role_name(&self.name) {
+            return self.name.to_string();
+        }
+        let start: String = self.name.chars().take(31).map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
+        let hash = Md5::new().chain_update(self.name.len().to_be_bytes()).chain_update(&*self.name).finalize();
+        format!("{start}-{hash:x}")
+    }
+
+    pub(crate) fn is_among(&self, readers: &HistoryReaders) -> bool {
+        readers.principals.iter().any(|name| **name == *self.name)
+            || readers.roles.iter().any(|role| self.roles.contains(role) || *role == self.iam_role())
+    }
+
     /// The names of its roles.
     pub fn roles(&self) -> &BTreeSet<String> {
         &self.roles
     }
+}
+
+/// Whether IAM accepts a name for a role.
+pub fn is_iam_role_name(name: &str) -> bool {
+    (1..=64).contains(&name.len())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+=,.@_-".contains(&byte))
 }
 
 /// A verified credential. A stream keeps it, and checks before each operation that it is still valid.

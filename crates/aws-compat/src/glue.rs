@@ -14,6 +14,8 @@ mod operations;
 mod storage;
 mod table_description;
 
+pub(crate) use feature_groups::find as group_of_table;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 

@@ -2,7 +2,7 @@
 
 use axum::body::Body;
 use granary_api::aws::Call;
-use granary_auth::Caller;
+use granary_auth::{Caller, Principal, is_iam_role_name};
 use http::{Response, StatusCode};
 
 use crate::Settings;
@@ -21,20 +21,11 @@ fn parameter(call: &Call, name: &str) -> Option<String> {
 }
 
 /// The role that every caller has, and the only one without authentication.
-const SHARED_ROLE: &str = "granary";
+pub(crate) const SHARED_ROLE: &str = "granary";
 
 /// The role that stands for the caller. SDKs look for one (`get_execution_role`) and pass it to CreateFeatureGroup.
 fn own_role(caller: &Caller) -> String {
-    caller.principal().map_or_else(|| SHARED_ROLE.to_owned(), |principal| role_name(principal.name()))
-}
-
-/// A principal's name as that of an IAM role. If it is not valid as one, a hash keeps it apart from similar names.
-fn role_name(principal: &str) -> String {
-    if is_role_name(principal) {
-        return principal.to_owned();
-    }
-    let start: String = principal.chars().take(31).map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
-    format!("{start}-{}", digest(&[principal]))
+    caller.principal().map_or_else(|| SHARED_ROLE.to_owned(), Principal::iam_role)
 }
 
 /// The ARNs of the IAM roles and the user that the caller counts as in permissions.
@@ -74,7 +65,7 @@ pub(crate) fn sts(caller: &Caller, call: &Call, settings: &Settings) -> Response
 /// IAM: every role exists, because feature groups may name any.
 pub(crate) fn iam(call: &Call, settings: &Settings) -> Response<Body> {
     match (parameter(call, "Action").as_deref(), parameter(call, "RoleName")) {
-        (Some("GetRole"), Some(name)) if is_role_name(&name) => {
+        (Some("GetRole"), Some(name)) if is_iam_role_name(&name) => {
             let xml = Xml::new().root("GetRoleResponse", IAM, |xml| {
                 xml.element("GetRoleResult", |xml| {
                     xml.element("Role", |xml| {
@@ -92,11 +83,6 @@ pub(crate) fn iam(call: &Call, settings: &Settings) -> Response<Body> {
         (Some("GetRole"), _) => error(IAM, "ValidationError", "RoleName must be 1 to 64 letters, digits or +=,.@_-"),
         (action, _) => unknown_action(IAM, action),
     }
-}
-
-fn is_role_name(name: &str) -> bool {
-    (1..=64).contains(&name.len())
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+=,.@_-".contains(&byte))
 }
 
 fn metadata(xml: &mut Xml) {
@@ -129,8 +115,8 @@ mod tests {
     fn every_principal_has_a_valid_role_of_its_own() {
         let names =
             ["a-b", "a:b", "a/b", "spiffe://example.org/ns/serving/sa/a", "spiffe://example.org/ns/serving/sa/b"];
-        let roles = std::collections::BTreeSet::from(names.map(role_name));
+        let roles = std::collections::BTreeSet::from(names.map(|name| Principal::new(name, []).expect("valid").iam_role()));
         assert_eq!(roles.len(), names.len());
-        assert!(roles.contains("a-b") && roles.iter().all(|role| is_role_name(role)), "{roles:?}");
+        assert!(roles.contains("a-b") && roles.iter().all(|role| is_iam_role_name(role)), "{roles:?}");
     }
 }

@@ -14,6 +14,7 @@ use granary_api::aws::Call;
 use granary_runtime::Runtime;
 use http::Response;
 
+use crate::closed_histories::ClosedHistoriesCopier;
 use crate::documents::Documents;
 use crate::glue::Glue;
 use crate::json::to_response;
@@ -27,14 +28,15 @@ pub(crate) struct LakeFormation {
     glue: Glue,
     permissions: Permissions,
     locations: Locations,
+    copier: ClosedHistoriesCopier,
     account_id: String,
 }
 
 impl LakeFormation {
-    pub(crate) fn new(runtime: Runtime, documents: &Documents, glue: Glue, account_id: &str) -> Self {
+    pub(crate) fn new(runtime: Runtime, documents: &Documents, glue: Glue, copier: ClosedHistoriesCopier, account_id: &str) -> Self {
         let permissions = Permissions::new(documents.clone(), glue.caller(), account_id);
         let locations = Locations::new(documents.clone());
-        Self { runtime, glue, permissions, locations, account_id: account_id.to_owned() }
+        Self { runtime, glue, permissions, locations, copier, account_id: account_id.to_owned() }
     }
 
     pub(crate) async fn handle(&self, call: &Call) -> Response<Body> {

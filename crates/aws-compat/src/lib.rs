@@ -3,7 +3,8 @@
 //!
 //! * `athena` runs SQL queries and stores their results; `granary_query::trino` implements the SQL.
 //! * `glue` is the data catalog: feature groups as tables, and databases and tables that users create.
-//! * `lake_formation` changes `table_permissions` and `registered_locations`, which `glue` obeys.
+//! * `lake_formation` changes `table_permissions` and `registered_locations`, which `glue` obeys. `closed_histories` makes
+//!   all other readers obey them too.
 //! * `s3` serves the warehouse's own objects, so that a laptop needs no other S3.
 //! * `access` and `object_access` decide what a caller may do with them.
 //! * `erasure` lets purges reach their documents.
@@ -14,6 +15,7 @@
 
 mod access;
 mod athena;
+mod closed_histories;
 mod documents;
 mod erasure;
 mod execution_id;
@@ -45,6 +47,7 @@ use granary_runtime::Runtime;
 use http::Response;
 
 use athena::Athena;
+use closed_histories::ClosedHistoriesCopier;
 use documents::Documents;
 use erasure::Eraser;
 use glue::Glue;
@@ -63,6 +66,7 @@ pub const SERVICES: [Service; 6] =
 pub struct AwsServices {
     athena: Athena,
     s3: S3,
+    copier: ClosedHistoriesCopier,
     runtime: Runtime,
     documents: Documents,
     query: GuardedQueryService,
@@ -87,7 +91,9 @@ impl AwsServices {
         let s3 = S3::new(runtime.clone(), documents.clone(), query.clone(), Arc::clone(&paths), settings.clone());
         let athena =
             Athena::new(runtime.clone(), documents.clone(), query.clone(), Arc::clone(&paths), settings.clone());
-        Ok(Arc::new(Self { athena, s3, runtime, documents, query, warehouse, paths, settings }))
+        let copier = ClosedHistoriesCopier::new(query.cluster_client(), documents.clone(), &settings.account_id);
+        runtime.spawn_until_shutdown("closed-histories", copier.clone().run());
+        Ok(Arc::new(Self { athena, s3, copier, runtime, documents, query, warehouse, paths, settings }))
     }
 
     /// Lets purges and drops reach the documents that these services keep in the warehouse.
@@ -102,7 +108,7 @@ impl AwsServices {
     }
 
     fn lake_formation(&self, caller: Caller) -> LakeFormation {
-        LakeFormation::new(self.runtime.clone(), &self.documents, self.glue(caller), &self.settings.account_id)
+        LakeFormation::new(self.runtime.clone(), &self.documents, self.glue(caller), self.copier.clone(), &self.settings.account_id)
     }
 }
 

@@ -15,6 +15,7 @@ mod objects;
 mod payload;
 mod protection;
 mod range;
+mod restrictions;
 
 use std::sync::Arc;
 
@@ -321,6 +322,10 @@ impl S3 {
         } else {
             request.access.authorize(action, &request.bucket, &request.key)?;
         }
+        let path = self.paths.object(&request.bucket, &request.key).ok();
+        let group = path.and_then(|path| self.encrypting_group(&path));
+        let kms_key = group.as_ref().and_then(|group| self.paths.warehouse().kms_key_in_effect(group));
+        request.check_restrictions(&self.settings.account_id, kms_key)?;
         operation.await
     }
 
@@ -349,12 +354,12 @@ impl S3 {
             Method::GET if request.has("versions") => return Err(S3Error::not_implemented("versions of objects")),
             Method::GET => (Action::S3ListBucket, self.list_objects(request).boxed()),
             Method::HEAD => (Action::S3ListBucket, self.head_bucket(bucket).boxed()),
-            Method::PUT if request.has("policy") => (Action::S3PutBucketPolicy, self.put_bucket_policy(bucket).boxed()),
+            Method::PUT if request.has("policy") => (Action::S3PutBucketPolicy, self.put_bucket_policy(request).boxed()),
             Method::PUT if request.parameters.is_empty() => {
                 (Action::S3CreateBucket, self.create_bucket(bucket).boxed())
             }
             Method::DELETE if request.has("policy") => {
-                (Action::S3DeleteBucketPolicy, self.put_bucket_policy(bucket).boxed())
+                (Action::S3DeleteBucketPolicy, self.delete_bucket_policy(bucket).boxed())
             }
             Method::DELETE if request.parameters.is_empty() => {
                 (Action::S3DeleteBucket, self.delete_bucket(bucket).boxed())

@@ -18,11 +18,20 @@ use granary_auth::Caller;
 use object_store::Result;
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
 
 use crate::documents::{Documents, digest};
 use crate::identity;
 
 const IAM_REVOKED: &str = "iam-revoked";
+/// Lake Formation's principal for everybody with access through IAM, which is every caller here.
+pub(crate) const EVERYBODY: &str = "IAM_ALLOWED_PRINCIPALS";
+pub(crate) const ALL: &str = "ALL";
+
+/// The permissions of every new table, as the APIs write them.
+pub(crate) fn open_to_everybody() -> Value {
+    json!([{ "Principal": { "DataLakePrincipalIdentifier": EVERYBODY }, "Permissions": [ALL] }])
+}
 
 /// The permissions that can be granted on a table.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

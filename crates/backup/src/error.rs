@@ -2,6 +2,9 @@
 
 use granary_types::{ApiError, ErrorKind, EventTime, ShardId, with_causes};
 
+/// The beginning of the message of [`Error::NotRestorable`].
+pub(crate) const CANNOT_RESTORE: &str = "the backup cannot restore";
+
 /// An error of this crate.
 #[derive(Debug, thiserror::Error)]
 pub enum Error {
@@ -30,7 +33,7 @@ pub enum Error {
     #[error("a restore has replaced this cluster, and has closed its backup")]
     Closed,
     /// No base with an unbroken log reaches the wanted moment.
-    #[error("the backup cannot restore {wanted}: {reason}")]
+    #[error("{CANNOT_RESTORE} {wanted}: {reason}")]
     NotRestorable {
         /// The moment.
         wanted: String,

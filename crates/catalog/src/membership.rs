@@ -5,15 +5,17 @@ use std::collections::{BTreeMap, BTreeSet};
 use granary_proto::internal::{self, ClusterMembership, MoveReason};
 use granary_types::{NodeId, ReplicaId, ShardId};
 
-use crate::{Error, ReplicaEntry};
+use crate::ReplicaEntry;
 
 /// The highest cluster version that this build supports. Every change of a format, and every new kind of log entry,
 /// raises it, and may be written only once [`Membership::check_version`] allows that.
 ///
 /// A cluster has version 0 while it is being created. The first release has version 12.
 pub const CLUSTER_VERSION: u32 = 13;
-/// From this version on, a cluster without policies permits nothing.
+/// From this version on, a cluster without policies permits nothing, and the catalog knows closed histories.
 pub const DENY_BY_DEFAULT_VERSION: u32 = 13;
+/// From this version on, Raft groups can grow, and nodes relay calls.
+pub const GROWTH_AND_RELAY_VERSION: u32 = 13;
 
 /// The changes of a cluster that are requested or in progress.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -37,8 +39,8 @@ pub struct Membership {
 pub struct ReplicaMove {
     /// Never reused. It is also the id of the new replica.
     pub id: u64,
-    /// The old replica.
-    pub from: ReplicaEntry,
+    /// The old replica; `None` if the group grows.
+    pub from: Option<ReplicaEntry>,
     /// The node of the new replica; `None` if the meta group shrinks.
     pub to_node: Option<NodeId>,
     /// Why it moves.
@@ -85,7 +87,7 @@ impl RaftGroup<'_> {
 
     /// The voters after the move in progress.
     pub fn new_voters(self) -> impl Iterator<Item = ReplicaEntry> {
-        self.members().filter(move |member| self.moving.is_none_or(|moving| moving.from != *member))
+        self.members().filter(move |member| self.moving.is_none_or(|moving| moving.from != Some(*member)))
     }
 
     /// The replica that `node` should run. If a damaged replica is replaced on its own node, this is the new one.
@@ -131,7 +133,7 @@ impl Membership {
         let move_to_wire = |(shard, moving): (&ShardId, &ReplicaMove)| internal::ReplicaMove {
             id: moving.id,
             shard: shard.0,
-            from: Some((&moving.from).into()),
+            from: moving.from.as_ref().map(Into::into),
             to_node: moving.to_node.map_or(0, |node| node.0),
             reason: moving.reason.into(),
             promoted: moving.is_promoted,
@@ -146,21 +148,20 @@ impl Membership {
         })
     }
 
-    pub(crate) fn from_wire(wire: &ClusterMembership) -> Result<Self, Error> {
+    pub(crate) fn from_wire(wire: &ClusterMembership) -> Self {
         let move_from_wire = |wire: &internal::ReplicaMove| {
-            let from =
-                wire.from.as_ref().ok_or_else(|| Error::Inconsistent("a move has no replica".to_owned()))?.into();
+            let from = wire.from.as_ref().map(Into::into);
             let to_node = (wire.to_node != 0).then_some(NodeId(wire.to_node));
             let moving = ReplicaMove { id: wire.id, from, to_node, reason: wire.reason(), is_promoted: wire.promoted };
-            Ok((ShardId(wire.shard), moving))
+            (ShardId(wire.shard), moving)
         };
-        Ok(Self {
+        Self {
             cluster_version: wire.cluster_version,
             is_paused: wire.paused,
             draining: wire.draining_nodes.iter().copied().map(NodeId).collect(),
-            moves: wire.moves.iter().map(move_from_wire).collect::<Result<_, Error>>()?,
+            moves: wire.moves.iter().map(move_from_wire).collect(),
             meta_replicas: wire.meta_replicas.iter().map(Into::into).collect(),
             changed_groups: wire.changed_groups.iter().copied().map(ShardId).collect(),
-        })
+        }
     }
 }

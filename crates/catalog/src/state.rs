@@ -29,7 +29,7 @@ use granary_placement::SlotTable;
 use granary_proto::convert::{feature_group_to_wire, kind_code};
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::meta_reply::Result as Outcome;
-use granary_proto::internal::{MetaCommand, MetaError, MetaReply, Recovery};
+use granary_proto::internal::{ClosedHistories, MetaCommand, MetaError, MetaReply, Recovery};
 use granary_types::{ClusterId, Error, FeatureGroup, FeatureGroupId, NodeId, ShardId, Subject};
 
 use crate::key_states::KeyStates;
@@ -78,6 +78,7 @@ pub struct CatalogState {
     quotas: Arc<Quotas>,
     recovery: Recovery,
     key_states: Arc<KeyStates>,
+    closed_histories: Arc<ClosedHistories>,
     /// Greater than the ids of founding nodes, which are not assigned here.
     next_node: u64,
     next_replica: u64,
@@ -107,6 +108,7 @@ impl CatalogState {
             quotas: Arc::default(),
             recovery: Recovery::default(),
             key_states: Arc::default(),
+            closed_histories: Arc::default(),
             next_node: FOUNDING_NODE_MAX + 1,
             next_replica: 1,
             next_feature_group: 1,
@@ -177,6 +179,10 @@ impl CatalogState {
                 Arc::make_mut(&mut self.policies).inherit(index, &inherited.policies);
                 Ok(Outcome::Done(true))
             }
+            Command::SetClosedHistories(closed) => {
+                self.closed_histories = Arc::new(closed.clone());
+                Ok(Outcome::Done(true))
+            }
             Command::SetWarehouse(set) => self.set_warehouse(set).map(|()| Outcome::Done(true)),
             Command::SetQuota(quota) => Arc::make_mut(&mut self.quotas).set(quota).map(|()| Outcome::Done(true)),
             Command::DeleteQuota(owner) => Arc::make_mut(&mut self.quotas).delete(owner).map(|()| Outcome::Done(true)),
@@ -224,6 +230,7 @@ impl CatalogState {
         .with_warehouse(self.warehouse.clone())
         .with_quotas(Arc::clone(&self.quotas))
         .with_recovery(self.recovery.clone())
+        .with_closed_histories(Arc::clone(&self.closed_histories))
         .with_key_states(Arc::clone(&self.key_states))
         .with_sources(Arc::clone(&self.sources), Arc::clone(&self.source_inheritance))
         .with_definitions(self.definitions.clone())

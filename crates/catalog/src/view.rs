@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use granary_placement::SlotTable;
-use granary_proto::internal::{Recovery, SourceInheritance};
+use granary_proto::internal::{ClosedHistories, Recovery, SourceInheritance};
 use granary_proto::v1;
 use granary_types::{
     ClusterId, Epoch, Error, ErrorKind, FeatureGroup, FeatureGroupId, FeatureGroupStatus, NodeId, ReplicaId, ShardId,
@@ -32,6 +32,8 @@ pub struct CatalogView {
     pub warehouse: Option<WarehouseEntry>,
     /// The revocations, expiries and last uses of access keys.
     pub key_states: Arc<KeyStates>,
+    /// The histories that only some principals may read.
+    pub closed_histories: Arc<ClosedHistories>,
     /// Sorted by id.
     nodes: Vec<NodeEntry>,
     /// Sorted by id.
@@ -112,6 +114,7 @@ impl CatalogView {
             sources: Arc::default(),
             source_inheritance: Arc::default(),
             key_states: Arc::default(),
+            closed_histories: Arc::default(),
             recovery: Recovery::default(),
             nodes,
             shards,
@@ -176,6 +179,10 @@ impl CatalogView {
 
     pub(crate) fn with_key_states(self, key_states: Arc<KeyStates>) -> Self {
         Self { key_states, ..self }
+    }
+
+    pub(crate) fn with_closed_histories(self, closed_histories: Arc<ClosedHistories>) -> Self {
+        Self { closed_histories, ..self }
     }
 
     pub(crate) fn with_sources(

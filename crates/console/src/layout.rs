@@ -97,7 +97,8 @@ impl Page {
                     a.skip href="#content" { "Skip to the content" }
                     (header(self.section, caller))
                     main #content {
-                        p #stale hidden role="status" { (badge(false, "This page could not be updated, and may be out of date.")) }
+                        p #stale hidden role="status" { (badge(false, "This page could not be updated, and is out of date.")) }
+                        p #age .muted {}
                         (self.body)
                     }
                 }

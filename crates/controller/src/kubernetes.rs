@@ -26,9 +26,16 @@ pub(super) enum Kind {
     StatefulSet,
     DisruptionBudget,
     Pod,
+    Service,
     VolumeClaim,
     /// What Kubernetes calls a node.
     Machine,
+}
+
+/// The selector for an object of labels.
+pub(super) fn selector(labels: &Value) -> Option<String> {
+    let pairs = labels.as_object()?.iter().map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()));
+    Some(pairs.collect::<Vec<_>>().join(","))
 }
 
 impl Kubernetes {
@@ -85,6 +92,7 @@ impl Kubernetes {
             Kind::StatefulSet => ("apis/apps/v1", "statefulsets"),
             Kind::DisruptionBudget => ("apis/policy/v1", "poddisruptionbudgets"),
             Kind::Pod => ("api/v1", "pods"),
+            Kind::Service => ("api/v1", "services"),
             Kind::VolumeClaim => ("api/v1", "persistentvolumeclaims"),
             Kind::Machine => return format!("{}/api/v1/nodes", self.server),
         };

@@ -5,6 +5,7 @@
 //!
 //! Errors are only logged before the next round, so they have no type of their own.
 
+mod fail_open;
 mod kubernetes;
 mod observe;
 mod plan;
@@ -23,7 +24,7 @@ use serde_json::json;
 
 use kubernetes::{Kind, Kubernetes};
 pub use observe::ordinal_of;
-use observe::{COMPLETED_REVISION, DRAINED_NODES, Objects, REVISION, STATUS, VOLUME_SIZE};
+use observe::{COMPLETED_REVISION, DRAINED_NODES, Objects, REVISION, ROUTER_SERVICE, STATUS, VOLUME_SIZE};
 use plan::{Plan, Restart};
 use state::State;
 pub use state::{Cluster, Node};
@@ -97,6 +98,9 @@ impl Controller {
     async fn round(&self) -> anyhow::Result<bool> {
         let objects = Objects::read(&self.kubernetes, &self.name).await?;
         self.has_read_kubernetes.store(true, Ordering::Relaxed);
+        if let Err(error) = fail_open::update(&self.kubernetes, objects.annotation(ROUTER_SERVICE)).await {
+            tracing::warn!(error = format!("{error:#}"), "cannot update the Service of the routers");
+        }
         let cluster = self.nodes.observe(&self.name).await;
         let state = objects.state(cluster.map_err(|error| format!("{error:#}")), self.runtime.now_millis())?;
         let plan = Plan::new(&state);

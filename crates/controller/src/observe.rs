@@ -5,13 +5,14 @@ use std::time::{Duration, UNIX_EPOCH};
 use anyhow::Context;
 use serde_json::Value;
 
-use super::kubernetes::{Kind, Kubernetes};
+use super::kubernetes::{Kind, Kubernetes, selector};
 use super::state::{Cluster, Phase, Pod, State};
 
 // Annotations of the StatefulSet that the chart sets.
 const NODE_COUNT: &str = "granary/node-count";
 pub(super) const VOLUME_SIZE: &str = "granary/volume-size";
 pub(super) const REVISION: &str = "granary/revision";
+pub(super) const ROUTER_SERVICE: &str = "granary/router-service";
 // Those that the controller sets.
 pub(super) const STATUS: &str = "granary/status";
 pub(super) const COMPLETED_REVISION: &str = "granary/completed-revision";
@@ -28,9 +29,8 @@ pub(super) struct Objects {
 impl Objects {
     pub(super) async fn read(kubernetes: &Kubernetes, name: &str) -> anyhow::Result<Self> {
         let stateful_set = kubernetes.get(Kind::StatefulSet, name).await?;
-        let labels = stateful_set["spec"]["selector"]["matchLabels"].as_object();
-        let labels = labels.context("the StatefulSet has no matchLabels")?;
-        let selector = labels.iter().map(|(key, value)| format!("{key}={}", text(value))).collect::<Vec<_>>().join(",");
+        let selector = selector(&stateful_set["spec"]["selector"]["matchLabels"]);
+        let selector = selector.context("the StatefulSet has no matchLabels")?;
         let budget = kubernetes.get(Kind::DisruptionBudget, name).await?;
         let claims = kubernetes.list(Kind::VolumeClaim, &selector).await?;
         Ok(Self { stateful_set, budget, claims, pods: kubernetes.list(Kind::Pod, &selector).await? })

@@ -363,11 +363,13 @@ async fn routes(
     let replica = ReplicaService { replicas: Arc::clone(&shard.replicas) };
     let served = ServedSampleServer::from_arc(Arc::clone(&shard.served)).max_encoding_message_size(MESSAGE_LEN_MAX);
     let ledger = UsageLedgerServer::new(Ledger::new(meta.runtime.clone())).max_decoding_message_size(MESSAGE_LEN_MAX);
-    let check = meta.cluster_check.clone();
+    let (check, peers) = (meta.cluster_check.clone(), Arc::clone(&meta.peers));
+    let relay = granary_transport::Relay::new(move |node| peers.channel(&peers.address_of(NodeId(node))?).ok());
     let services = ViewService::new(Arc::clone(&shard.replicas)).add_to(Services::default(), &check);
     shard
         .add_to(consensus.add_to(services), &check)
         .with(check.guard(AdminServer::new(meta.clone())))
+        .with(check.guard(relay))
         .with(check.guard(served))
         .with(check.guard(ledger))
         .with(check.guard(NodeHealthServer::new(meta.clone()).max_decoding_message_size(MESSAGE_LEN_MAX)))

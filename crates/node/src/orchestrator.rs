@@ -82,7 +82,7 @@ impl Orchestrator {
             self.monitor.reports(),
             self.stalled.lock().avoided(),
             self.runtime.instant(),
-            self.settings.node_lost_after,
+            (self.settings.node_lost_after, self.settings.replicas as usize),
         )
     }
 
@@ -119,7 +119,7 @@ impl Orchestrator {
         if view.shards().is_empty() {
             let create = internal::CreateShards {
                 shards: *shards,
-                replicas: *replicas,
+                replicas: (*replicas).min(seeds.len() as u32),
                 awaits_restore: self.settings.awaits_restore,
             };
             return (view.nodes().len() >= seeds.len()).then_some(Command::CreateShards(create));

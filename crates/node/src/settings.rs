@@ -33,7 +33,7 @@ pub struct Settings {
     pub seeds: Vec<String>,
     /// How many shards a new cluster gets.
     pub shards: u32,
-    /// How many replicas each shard has; at most the number of seeds.
+    /// How many replicas each shard should have. It begins with at most one on each seed.
     pub replicas: u32,
     /// Whether a new cluster serves nothing until a restore has filled it.
     pub awaits_restore: bool,

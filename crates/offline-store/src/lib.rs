@@ -98,3 +98,6 @@ pub use vacuum::VacuumPlan;
 pub use warehouse::bucket::open_bucket;
 pub use warehouse::owner::{Claim, Owner, RecordedWitnesses};
 pub use warehouse::{Warehouse, open_delta_table};
+
+/// How often the processes of a cluster read the owner of their warehouse.
+pub const OWNER_CHECK_INTERVAL: std::time::Duration = std::time::Duration::from_secs(5);

@@ -170,6 +170,12 @@ impl Warehouse {
         self.kms.is_some()
     }
 
+    /// The KMS key with which the files of a group are written.
+    pub fn kms_key_in_effect<'a>(&self, group: &'a FeatureGroup) -> Option<&'a str> {
+        let has_effect = self.has_kms() && !self.settings.kms_exempt_groups.contains(&group.name);
+        group.offline.as_ref()?.kms_key_id.as_deref().filter(|_| has_effect)
+    }
+
     /// The URL of the warehouse.
     pub fn root(&self) -> &Url {
         &self.root

@@ -1,6 +1,6 @@
 //! The rebalancer: proposes which replica to move to which node next, and which replica should lead.
 //!
-//! It is greedy. Each move removes a replica from a lost or draining node, spreads a group over more zones, or lowers
+//! It is greedy. Each move removes a replica from a lost or draining node, adds a missing one, spreads a group over more zones, or lowers
 //! the difference between two nodes, and never undoes a more important one of these. So every plan ends.
 
 use std::cmp::Reverse;
@@ -10,7 +10,7 @@ use granary_types::{NodeId, ShardId};
 
 /// A node gives a replica or a leader to one that has at least this many fewer. With 1 they would move back and forth.
 const IMBALANCE_MIN: usize = 2;
-/// The meta group never grows, so lost nodes alone do not shrink it below this.
+/// Lost nodes alone do not shrink the meta group below this.
 const META_REPLICAS_MIN: usize = 3;
 
 /// The nodes of a cluster and the replicas on them.
@@ -20,6 +20,8 @@ pub struct Layout {
     pub nodes: BTreeMap<NodeId, Node>,
     /// The shards and the meta group.
     pub groups: BTreeMap<ShardId, Group>,
+    /// A group with fewer replicas grows.
+    pub wanted_replicas: usize,
 }
 
 /// A node of a [`Layout`].
@@ -64,6 +66,8 @@ pub enum Reason {
     Repair,
     /// Its node is draining.
     Drain,
+    /// The group has too few replicas.
+    Grow,
     /// It shares its zone with another replica of the group.
     Zones,
     /// Its node has more replicas than another one.
@@ -75,8 +79,8 @@ pub enum Reason {
 pub struct PlannedMove {
     /// The group.
     pub shard: ShardId,
-    /// The node of the old replica.
-    pub from: NodeId,
+    /// The node of the old replica; `None` if the group grows.
+    pub from: Option<NodeId>,
     /// The node of the new replica, which is `from` if a damaged replica has no better place. `None` if the meta group
     /// has more replicas than nodes will be left.
     pub to: Option<NodeId>,
@@ -124,11 +128,12 @@ impl Layout {
         let counts = Counts::of(self.shards().flat_map(|(_, group)| group.nodes()));
         // A group without a majority cannot change its members.
         let movable = self.groups.iter().filter(|(_, it)| !it.is_moving && 2 * it.healthy() > it.replicas.len());
-        let replicas = movable.flat_map(|(shard, group)| group.replicas.iter().map(move |it| (*shard, group, *it)));
-        let moves = replicas.filter_map(|(shard, group, replica)| {
-            let planned = self.move_of(shard, group, replica, &counts)?;
-            let gain = planned.to.map_or(0, |to| counts.excess(planned.from, to));
-            Some(((planned.reason, group.healthy(), shard != ShardId::META, Reverse(gain)), planned))
+        let moves = movable.flat_map(|(shard, group)| {
+            let of_replicas = group.replicas.iter().filter_map(|replica| self.move_of(*shard, group, *replica, &counts));
+            of_replicas.chain(self.growth_of(*shard, group, &counts)).map(|planned| {
+                let gain = planned.from.zip(planned.to).map_or(0, |(from, to)| counts.excess(from, to));
+                ((planned.reason, group.healthy(), planned.shard != ShardId::META, Reverse(gain)), planned)
+            })
         });
         moves.min_by_key(|(urgency, _)| *urgency).map(|(_, planned)| planned)
     }
@@ -140,10 +145,14 @@ impl Layout {
     }
 
     /// Replaces the replica of a group on `from` by a healthy one on `to`.
-    pub fn apply(&mut self, shard: ShardId, from: NodeId, to: Option<NodeId>) {
+    pub fn apply(&mut self, shard: ShardId, from: Option<NodeId>, to: Option<NodeId>) {
         let Some(group) = self.groups.get_mut(&shard) else { return };
-        let Some(position) = group.nodes().position(|node| node == from) else { return };
-        group.replicas.splice(position..=position, to.map(|to| (to, Health::Healthy)));
+        let new = to.map(|to| (to, Health::Healthy));
+        let position = group.nodes().position(|node| Some(node) == from);
+        match position {
+            Some(position) => drop(group.replicas.splice(position..=position, new)),
+            None => group.replicas.extend(new.filter(|_| from.is_none())),
+        }
     }
 
     /// A shard that should get another preferred leader, and that leader's node. Draining nodes lose their leaders at
@@ -196,7 +205,20 @@ impl Layout {
             () if in_zone(to) == in_zone(from) && is_fuller => Reason::Balance,
             () => return None,
         };
-        Some(PlannedMove { shard, from, to: Some(to), reason })
+        Some(PlannedMove { shard, from: Some(from), to: Some(to), reason })
+    }
+
+    /// A further replica, if there are nodes for an odd number. Two replicas would stop at the failure of either.
+    fn growth_of(&self, shard: ShardId, group: &Group, counts: &Counts) -> Option<PlannedMove> {
+        let size = group.replicas.len();
+        if size >= self.wanted_replicas || group.healthy() < size {
+            return None;
+        }
+        let is_free = |(id, node): &(&NodeId, &Node)| node.is_up && !node.is_draining && !group.is_on(**id);
+        let free: Vec<_> = self.nodes.iter().filter(is_free).collect();
+        let in_zone = |node| group.nodes().filter(|other| self.share_zone(*other, node)).count();
+        let (to, _) = free.iter().min_by_key(|(id, node)| (node.is_avoided, in_zone(**id), counts.get(**id)))?;
+        (free.len() > size % 2).then_some(PlannedMove { shard, from: None, to: Some(**to), reason: Reason::Grow })
     }
 
     /// Removes a replica of the meta group, which began with one on each seed, if no node is left that could take it.
@@ -210,7 +232,7 @@ impl Layout {
         let has_place = self.nodes.iter().any(|(id, node)| !node.is_draining && !node.is_lost && !group.is_on(*id));
         (!has_place && group.replicas.len() > needed).then_some(PlannedMove {
             shard: ShardId::META,
-            from,
+            from: Some(from),
             to: None,
             reason,
         })

@@ -12,7 +12,7 @@ mod write;
 
 pub use computed::{expression_from_wire, expression_to_wire, view_from_wire, view_to_wire};
 pub use error::{
-    RETRY_PUSHBACK, authentication_status, error_of_status, kind_code, kind_of_code, kind_of_status, never_connected,
+    RETRY_PUSHBACK, authentication_status, error_of_status, is_connection_refused, kind_code, kind_of_code, kind_of_status, never_connected,
     outcome_code, retry_after_of, status_of,
 };
 pub use feature_group::{

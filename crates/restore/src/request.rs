@@ -19,6 +19,8 @@ pub struct Request {
     pub shard_count: Option<u32>,
     /// Whether the restore goes on although a table has lost events or loads.
     pub accepts_table_loss: bool,
+    /// Whether the restore ends before the shards accept writes. A repetition without this opens them.
+    pub stays_read_only: bool,
     /// The backup of the restored cluster.
     pub backup: granary_backup::Settings,
 }

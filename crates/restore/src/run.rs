@@ -7,7 +7,7 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use granary_backup::{Archiver, Coverage, Metrics};
 use granary_catalog::CatalogView;
-use granary_offline_store::{Claim, Owner, Warehouse};
+use granary_offline_store::{Claim, OWNER_CHECK_INTERVAL, Owner, Warehouse};
 use granary_proto::internal::change_source::Change;
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::{
@@ -17,6 +17,7 @@ use granary_proto::v1::UpdateTagsRequest;
 use granary_types::feature_group::TRUST_ONLINE_TAG;
 use granary_types::{Error, ErrorKind, FeatureGroupId, WriteStamp};
 use prost::Message;
+use tokio::time::Instant;
 
 use crate::plan::Plan;
 use crate::request::Progress;
@@ -29,6 +30,8 @@ use crate::{Mode, Proof, Restore};
 
 /// Each shard that is replayed takes about 50 MiB and its control state, and twice its size on disk.
 const REPLAYS_IN_FLIGHT: usize = 4;
+/// How long a fenced cluster that still runs may take to see the catalog of its successor, and to refuse reads.
+const READ_FENCE_DELAY: Duration = Duration::from_secs(2);
 const FIRST_BACKUP_PATIENCE: Duration = Duration::from_mins(2);
 
 impl Restore {
@@ -39,9 +42,10 @@ impl Restore {
     pub fn run(mut self, progress: Progress<'_>) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             let Some(plan) = self.plan.take() else {
-                return self.finish(&self.client.catalog(), progress).await;
+                return self.finish(&self.client.catalog(), self.client.runtime().instant(), progress).await;
             };
             let (plan, target) = Box::pin(self.begin(plan, progress)).await?;
+            let fenced_at = self.client.runtime().instant();
             let filled = Box::pin(self.fill(&plan, &target, progress)).await;
             self.check_is_last_attempt(target.recovery().attempt)?;
             let proof = serde_json::to_string(&filled?).expect("a proof is JSON");
@@ -51,7 +55,7 @@ impl Restore {
             }
             self.advance(&target, RestorePhase::Proven, proof).await?;
             progress("the restored shards serve reads");
-            self.finish(&target, progress).await
+            self.finish(&target, fenced_at, progress).await
         })
     }
 
@@ -189,8 +193,12 @@ impl Restore {
         Ok(())
     }
 
-    /// Step 6. A write that was acknowledged before the first backup would be in no backup.
-    async fn finish(&self, target: &CatalogView, progress: Progress<'_>) -> Result<(), Error> {
+    /// Step 6. A write that was acknowledged before the first backup would be in no backup, and one that was acknowledged
+    /// while the old cluster serves would make its reads stale.
+    async fn finish(&self, target: &CatalogView, fenced_at: Instant, progress: Progress<'_>) -> Result<(), Error> {
+        if self.request.stays_read_only {
+            return Ok(());
+        }
         let (warehouse, client) = (self.own_warehouse().await?, &self.client);
         if !self.request.mode.is_partial() && self.request.backup.is_enabled {
             let mut settings = granary_compactor::backup_settings(&self.request.backup, &warehouse);
@@ -208,6 +216,11 @@ impl Restore {
         }
         let catalog = client.catalog();
         warehouse.store_catalog(catalog.version, catalog.to_wire().encode_to_vec()).await.map_err(typed)?;
+        if matches!(self.request.mode, Mode::InPlace) {
+            progress("letting the old cluster stop its reads, if it still runs");
+            let unnoticed = (fenced_at + OWNER_CHECK_INTERVAL).saturating_duration_since(client.runtime().instant());
+            client.runtime().sleep(unnoticed + READ_FENCE_DELAY).await;
+        }
         // A restore that takes the warehouse after this check finds that catalog, and so the new backup.
         self.own_warehouse().await?;
         let restored = target

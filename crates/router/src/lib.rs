@@ -167,6 +167,31 @@ impl Router {
         Ok(())
     }
 
+    /// Probes the nodes at intervals until the process stops, and says whether they are out of reach. Then this router
+    /// fails writes and linearizable reads at once, and should leave its load balancer.
+    pub fn watch_reach(&self) -> watch::Receiver<bool> {
+        const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+        const CHECKS_PER_PROBE: u64 = 3;
+        let ((sender, is_cut_off), context) = (watch::channel(false), Arc::clone(&self.context));
+        self.context.runtime.spawn_until_shutdown("reach", async move {
+            for check in 0_u64.. {
+                if check % CHECKS_PER_PROBE == 0 {
+                    context.replicas.probe_nodes();
+                }
+                let now = context.replicas.is_cut_off();
+                let before = *sender.borrow();
+                sender.send_if_modified(|value| std::mem::replace(value, now) || now);
+                match (before, now) {
+                    (false, true) => tracing::error!("no majority of the nodes can be reached, so the router is not ready"),
+                    (true, false) => tracing::info!("a majority of the nodes can be reached again"),
+                    _ => {}
+                }
+                context.runtime.sleep(CHECK_INTERVAL).await;
+            }
+        });
+        is_cut_off
+    }
+
     /// The requests of each operation since the start, with the prevailing cause of the failures since the last call.
     pub fn request_counts(&self) -> Vec<granary_proto::internal::RequestCounts> {
         let mut all = self.context.metrics.request_counts();

@@ -176,7 +176,7 @@ impl Router {
         loop {
             may_have_run |= failed.may_have_run;
             let pause = attempts.next_pause(&self.context.runtime, deadline).filter(|_| !failed.is_final);
-            let Some(pause) = pause else { return Err(final_error(failed.error, may_have_run)) };
+            let Some(pause) = pause else { return Err(final_error(failed.error, may_have_run, !failed.is_final)) };
             self.context.metrics.retries.with_label_values(&["write", failed.reason]).inc();
             let stale = (failed.reason == WRONG_SHARD).then_some((slot, Epoch(message.epoch)));
             // Retries need not be paid for after a leader was found: they are batched, in no more concurrent requests

@@ -10,7 +10,7 @@ use futures::StreamExt;
 use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use granary_catalog::{newest_reports, watch};
-use granary_proto::convert::cluster_from_wire;
+use granary_proto::convert::{cluster_from_wire, is_connection_refused};
 use granary_proto::internal::{
     BackupReport, Catalog, ClusterMembership, Fence, HelloRequest, Node, ProcessReport, ReadCatalogVersionRequest,
     RefusedWrites, ReplicaStatus, StatusRequest, WarehouseReport, WatchCatalogRequest,
@@ -18,12 +18,16 @@ use granary_proto::internal::{
 use granary_runtime::Runtime;
 use granary_shard_client::ClusterClient;
 use granary_types::{ClusterId, Error, ErrorKind};
+use tokio::time::timeout;
+use tonic::Status;
 
 use crate::channels::{self, Options};
 use crate::errors;
 
 /// After this time without a response, the next seed is asked too. A machine that is off refuses no connection.
-const SEED_PATIENCE: Duration = Duration::from_millis(500);
+const SEED_PATIENCE: Duration = Duration::from_millis(200);
+/// How long a person who asks for the status waits for a node.
+pub const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// A node refuses a caller at once.
 const PEER_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// A process reports every five seconds, and counts as gone after this time.
@@ -55,6 +59,10 @@ pub struct NodeStatus {
     pub report: NodeReport,
     /// What its process uses and may use; 0 if that is not known.
     pub memory_bytes: (u64, u64),
+    /// Whether neither it nor its machine has answered, so that it may serve behind a partition.
+    is_silent: bool,
+    /// 0 if that is not known.
+    configured_replicas: u32,
     /// The other clusters whose processes have recently called it.
     calling_clusters: Vec<ClusterId>,
     /// What compactors and query services have recently reported to it.
@@ -106,10 +114,13 @@ impl ClusterState {
         let newer =
             catalogs.into_iter().flatten().filter(|it| it.cluster == first.cluster && it.version > first.version);
         let catalog = newer.max_by_key(|catalog| catalog.version).unwrap_or_else(|| first.clone());
-        if catalog.nodes != first.nodes {
-            nodes = join_all(catalog.nodes.iter().map(|node| node_status(&catalog, node, options))).await;
-        }
-        let unlisted = catalog.nodes.iter().filter(|_| catalog.membership.is_none());
+        // No node is waited for twice.
+        nodes.retain(|status| catalog.nodes.iter().any(|it| (it.id, &it.address) == (status.id, &status.address)));
+        let added = catalog.nodes.iter().filter(|node| nodes.iter().all(|status| status.id != node.id));
+        let added = join_all(added.map(|node| node_status(&catalog, node, options)).collect::<Vec<_>>()).await;
+        nodes.extend(added);
+        nodes.sort_by_key(|node| node.id);
+        let unlisted = nodes.iter().filter(|node| catalog.membership.is_none() && !node.is_silent);
         let members = join_all(unlisted.map(|node| meta_members(&node.address, options))).await;
         let meta_members = members.into_iter().flatten().find(|members| !members.is_empty()).unwrap_or_default();
         let reports = newest_reports(nodes.iter_mut().flat_map(|node| std::mem::take(&mut node.processes)).collect());
@@ -210,7 +221,7 @@ pub async fn first_catalog(seeds: &[String], options: &Options, at_once: bool) -
     let (mut unasked, mut calls) = (seeds.iter(), FuturesUnordered::new());
     loop {
         calls.extend(unasked.next().map(|seed| catalog_of(seed, options, at_once)));
-        let Ok(response) = tokio::time::timeout(SEED_PATIENCE, calls.next()).await else { continue };
+        let Ok(response) = timeout(SEED_PATIENCE, calls.next()).await else { continue };
         let Some(response) = response else { break };
         match response {
             Ok(catalog) => return Ok(catalog),
@@ -224,23 +235,23 @@ pub async fn first_catalog(seeds: &[String], options: &Options, at_once: bool) -
 
 async fn catalog_of(seed: &str, options: &Options, at_once: bool) -> anyhow::Result<Catalog> {
     let mut meta = channels::meta(seed, options)?;
-    let error = |status: &tonic::Status| errors::of_node_status(seed, status);
-    let response = meta.watch_catalog(WatchCatalogRequest { after_version: 0, at_once }).await;
-    let mut stream = response.map_err(|status| error(&status))?.into_inner();
-    // The channel's timeout ends with the headers. A node whose replica of the meta group is empty sends nothing more.
-    let first = tokio::time::timeout(options.timeout, stream.message()).await.unwrap_or(Ok(None));
-    let first = first.map_err(|status| error(&status))?;
+    let error = |status: &Status| errors::of_node_status(seed, status);
+    let opened = timeout(options.timeout, meta.watch_catalog(WatchCatalogRequest { after_version: 0, at_once })).await;
+    let mut stream = opened.map_err(|_| errors::timed_out(seed))?.map_err(|status| error(&status))?.into_inner();
+    // A node whose replica of the meta group is empty sends nothing after the headers.
+    let first = timeout(options.timeout, stream.message()).await.unwrap_or(Ok(None)).map_err(|status| error(&status))?;
     Ok(first.ok_or_else(|| Error::new(ErrorKind::Unavailable, format!("{seed} has no catalog yet")))?)
 }
 
 async fn node_status(catalog: &Catalog, node: &Node, options: &Options) -> NodeStatus {
     let (id, address) = (node.id, node.address.as_str());
     let request = async {
-        let mut meta = channels::meta(address, options).map_err(|error| Error::invalid(error.to_string()))?;
-        let response = meta.status(StatusRequest {}).await;
-        response.map(tonic::Response::into_inner).map_err(|status| errors::of_node_status(address, &status))
+        let mut meta = channels::meta(address, options).map_err(|error| Status::invalid_argument(error.to_string()))?;
+        meta.status(StatusRequest {}).await.map(tonic::Response::into_inner)
     };
-    let response = request.await;
+    let response = timeout(options.timeout, request).await.unwrap_or_else(|late| Err(Status::from_error(late.into())));
+    let is_silent = response.as_ref().is_err_and(|it| std::error::Error::source(it).is_some() && !is_connection_refused(it));
+    let response = response.map_err(|status| errors::of_node_status(address, &status));
     let own = response.as_ref().ok().filter(|status| status.cluster == catalog.cluster && status.node == id);
     let memory_bytes = own.map_or((0, 0), |status| (status.memory_used_bytes, status.memory_limit_bytes));
     let calling_clusters = own.iter().flat_map(|status| &status.calling_clusters);
@@ -250,6 +261,7 @@ async fn node_status(catalog: &Catalog, node: &Node, options: &Options) -> NodeS
     let processes = own.map(|status| status.processes.clone()).unwrap_or_default();
     let refused_writes = own.map(|status| status.refused_writes.clone()).unwrap_or_default();
     let machine = own.map(|status| status.machine.clone()).unwrap_or_default();
+    let configured_replicas = own.map_or(0, |status| status.configured_replicas);
     let report = match response {
         Ok(status) if status.cluster != catalog.cluster => {
             NodeReport::OtherCluster(cluster_from_wire(&status.cluster).unwrap_or_default())
@@ -263,6 +275,8 @@ async fn node_status(catalog: &Catalog, node: &Node, options: &Options) -> NodeS
         address: address.to_owned(),
         report,
         memory_bytes,
+        is_silent,
+        configured_replicas,
         calling_clusters,
         warehouses,
         backup,

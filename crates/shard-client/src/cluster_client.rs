@@ -173,7 +173,8 @@ impl ClusterClient {
 
     /// Asks a node what its replicas have for the backup.
     pub async fn poll(&self, node: NodeId, request: BackupPollRequest) -> Result<BackupPollResponse, Error> {
-        Ok(within(POLL_TIMEOUT, self.service(node)?.poll(request)).await?.into_inner())
+        let response = within(POLL_TIMEOUT, self.service(node)?.poll(request)).await;
+        Ok(response.inspect_err(|_| self.replicas.suspect(node))?.into_inner())
     }
 
     /// Reads the Raft log of a replica.
@@ -207,7 +208,8 @@ impl ClusterClient {
 
     fn channel(&self, node: NodeId) -> Result<Channel, Error> {
         let unknown = || Error::new(ErrorKind::Unavailable, format!("the catalog has no node {node}"));
-        self.replicas.channel(self.catalog().node_address(node).ok_or_else(unknown)?)
+        let catalog = self.catalog();
+        self.replicas.channel_to(&catalog, node, catalog.node_address(node).ok_or_else(unknown)?)
     }
 }
 

@@ -24,6 +24,8 @@ pub enum ReplicaCallError {
     TimedOut,
     /// The response was larger than a message may be.
     TooLarge,
+    /// Most replicas of the shard are silent, so the caller should go elsewhere. Nothing was sent.
+    CutOff,
 }
 
 impl ReplicaCallError {
@@ -32,7 +34,7 @@ impl ReplicaCallError {
         matches!(self, Self::Refused(error) if matches!(
             error.kind,
             ErrorKind::Invalid | ErrorKind::Forbidden | ErrorKind::LimitExceeded | ErrorKind::Overloaded
-        )) || matches!(self, Self::TooLarge)
+        )) || matches!(self, Self::TooLarge | Self::CutOff)
     }
 
     /// Whether the call may have been applied.
@@ -57,6 +59,7 @@ impl ReplicaCallError {
             ),
             Self::Refused(error) | Self::Unreachable(error) | Self::Lost(error) => error,
             Self::TimedOut => Error::new(ErrorKind::Unknown, "the node did not respond in time"),
+            Self::CutOff => Error::new(ErrorKind::Unavailable, "no majority of the shard can be reached from here"),
             Self::TooLarge => Error::new(ErrorKind::Invalid, "the response is larger than a message may be"),
         }
     }
@@ -70,6 +73,7 @@ impl ReplicaCallError {
             Self::Lost(_) => "response_lost",
             Self::TimedOut => TIMED_OUT,
             Self::TooLarge => "too_large",
+            Self::CutOff => "cut_off",
         }
     }
 }

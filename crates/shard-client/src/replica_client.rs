@@ -8,9 +8,8 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use granary_catalog::CatalogView;
-use granary_proto::internal::ReadShardsRequest;
 use granary_runtime::{Runtime, trace};
-use granary_transport::{Channel, ChannelPool, methods};
+use granary_transport::Channel;
 use granary_types::{Error, ErrorKind, NodeId, ShardId};
 use tokio::sync::watch;
 
@@ -54,7 +53,6 @@ pub struct ReplicaClient {
     catalog: watch::Receiver<Arc<CatalogView>>,
     settings: Settings,
     metrics: Metrics,
-    channels: ChannelPool,
     leaders: LeaderCache,
     health: Arc<NodeHealth>,
     retry_budget: RetryBudget,
@@ -72,12 +70,9 @@ impl ReplicaClient {
         settings: Settings,
         metrics: Metrics,
     ) -> Self {
-        let connect_timeout = settings.connect_timeout;
-        let transport = granary_transport::Settings { connect_timeout, ..granary_transport::Settings::default() };
         Self {
-            channels: ChannelPool::new(runtime, transport, granary_catalog::watch::own_cluster(&catalog)),
             leaders: LeaderCache::default(),
-            health: Arc::default(),
+            health: NodeHealth::new(runtime, catalog.clone(), settings.clone()),
             retry_budget: RetryBudget::new(&settings, runtime.instant()),
             read_latency: LatencyEstimator::new(settings.hedging.as_ref()),
             turns: AtomicU64::default(),
@@ -98,6 +93,23 @@ impl ReplicaClient {
         self.health.unhealthy()
     }
 
+    /// Probes all nodes once in the background, so that [`Self::is_cut_off`] holds without requests too.
+    pub fn probe_nodes(&self) {
+        let view = Arc::clone(&self.catalog.borrow());
+        view.nodes().iter().for_each(|node| self.health.suspect(node.id));
+    }
+
+    /// Has a node probed, after a call that did not go through [`Self::call`] has failed.
+    pub(crate) fn suspect(&self, node: NodeId) {
+        self.health.suspect(node);
+    }
+
+    /// Whether silent nodes keep most shards from this client. Another client may well reach them.
+    pub fn is_cut_off(&self) -> bool {
+        let view = Arc::clone(&self.catalog.borrow());
+        2 * view.shards().iter().filter(|shard| self.health.is_cut_off_from(shard)).count() > view.shards().len()
+    }
+
     /// The retries that may still be made.
     pub fn retry_budget(&self) -> &RetryBudget {
         &self.retry_budget
@@ -109,7 +121,15 @@ impl ReplicaClient {
     /// `Internal` if the address is invalid.
     pub fn channel(&self, address: &str) -> Result<Channel, Error> {
         let invalid = |error| format!("the catalog has a node whose {error}");
-        self.channels.get(address).map_err(|error| Error::new(ErrorKind::Internal, invalid(error)))
+        self.health.channels.get(address).map_err(|error| Error::new(ErrorKind::Internal, invalid(error)))
+    }
+
+    /// As [`Self::channel`], but through a relay while only that reaches the node.
+    pub(crate) fn channel_to(&self, view: &CatalogView, node: NodeId, address: &str) -> Result<Channel, Error> {
+        match self.health.relay_of(node).and_then(|relay| view.node_address(relay)) {
+            Some(relay) => Ok(self.channel(relay)?.relaying_to(node.0)),
+            None => self.channel(address),
+        }
     }
 
     /// Calls the replicas of a shard, each at most once, until one answers.
@@ -131,11 +151,13 @@ impl ReplicaClient {
         Fut: Future<Output = Result<T, ReplicaCallError>>,
     {
         let view = Arc::clone(&self.catalog.borrow());
-        self.probe_unhealthy_nodes(&view);
+        if policy == ReplicaPolicy::Leader && view.shard(shard).is_some_and(|it| self.health.is_cut_off_from(it)) {
+            return Err(ShardCallError::nothing_sent(ReplicaCallError::CutOff));
+        }
         let mut replicas = ReplicaSelector::new(&self.leaders, &self.health, &view, shard, policy);
         let (mut last_error, mut may_have_run, mut is_paid) = (None, false, true);
         while let Some((node, address)) = replicas.next(&view) {
-            let channel = match self.channel(address) {
+            let channel = match self.channel_to(&view, node, address) {
                 Ok(channel) => channel,
                 Err(error) => {
                     last_error = Some(ReplicaCallError::Refused(error));
@@ -193,9 +215,11 @@ impl ReplicaClient {
         shards: impl Iterator<Item = ShardId>,
     ) -> Vec<Option<NodeId>> {
         if policy == ReplicaPolicy::Leader {
-            return self.leaders.confirmed(shards);
+            let mut nodes = self.leaders.confirmed(shards);
+            // Its shards may be cut off, which a call of their own says at once.
+            nodes.iter_mut().for_each(|node| _ = node.take_if(|node| self.health.is_silent(*node)));
+            return nodes;
         }
-        self.probe_unhealthy_nodes(view);
         let turn = self.turns.fetch_add(1, Ordering::Relaxed);
         let order = BuildHasherDefault::<DefaultHasher>::default();
         let rank = |node: &NodeId| (self.health.is_unhealthy(*node), order.hash_one((node.0, turn)));
@@ -219,7 +243,10 @@ impl ReplicaClient {
     where
         Fut: Future<Output = Result<T, ReplicaCallError>>,
     {
-        let channel = self.catalog.borrow().node_address(node).and_then(|address| self.channel(address).ok());
+        let channel = {
+            let view = self.catalog.borrow();
+            view.node_address(node).and_then(|address| self.channel_to(&view, node, address).ok())
+        };
         let time = deadline.remaining(&self.runtime, self.settings.attempt_timeout);
         let Some((channel, time)) = channel.zip(time) else { return Ok(None) };
         let span = trace::span(CALL_SPAN).calling(node.0, None);
@@ -251,26 +278,6 @@ impl ReplicaClient {
         }
     }
 
-    /// Sends a read without keys to each unhealthy node whose probe is due, in the background. Forgets nodes that have left.
-    fn probe_unhealthy_nodes(&self, view: &CatalogView) {
-        for node in self.health.begin_probes(self.runtime.instant(), self.settings.probe_interval) {
-            let channel = view.node_address(node).and_then(|address| self.channel(address).ok());
-            let (health, runtime, time) =
-                (Arc::clone(&self.health), self.runtime.clone(), self.settings.attempt_timeout);
-            self.runtime.spawn_until_shutdown("probe-node", async move {
-                let probe = async {
-                    let Some(channel) = channel else { return Ok(()) };
-                    channel.call_method(&methods::READ_SHARDS, &ReadShardsRequest::default()).await?;
-                    Ok(())
-                };
-                // The connection to a node that hangs may also break, when its keep-alive ping gets no response.
-                let is_silent = |error: ReplicaCallError| error.is_node_unhealthy() || error.may_have_run();
-                let has_failed = with_timeout(time, probe).await.is_err_and(is_silent);
-                health.end_probe(node, has_failed, runtime.instant());
-            });
-        }
-    }
-
     /// Awaits a call to the replica on `node`, and calls a second one if that takes long and hedging is on.
     async fn hedge<T, S: Future<Output = Result<T, ReplicaCallError>>>(
         &self,
@@ -286,7 +293,7 @@ impl ReplicaClient {
         self.read_latency.observe(elapsed);
         if second_won && elapsed >= hedging.after_max {
             // It may hang. Otherwise every call to it would take this long again.
-            self.health.mark_unhealthy(node, self.runtime.instant());
+            self.health.mark_unhealthy(node);
         }
         result
     }
@@ -306,9 +313,9 @@ impl ReplicaClient {
     {
         let time = deadline.remaining(&self.runtime, self.settings.attempt_timeout)?;
         let can_call = !replicas.is_empty() && self.retry_budget.withdraw(self.runtime.instant());
-        let (_, address) = can_call.then(|| replicas.next(view)).flatten()?;
+        let (node, address) = can_call.then(|| replicas.next(view)).flatten()?;
         // Boxed, because it is rarely needed, and would make the future of each call larger.
-        Some(Box::pin(with_timeout(time, call(self.channel(address).ok()?))))
+        Some(Box::pin(with_timeout(time, call(self.channel_to(view, node, address).ok()?))))
     }
 
     fn note_response(&self, shard: ShardId, policy: ReplicaPolicy, node: NodeId) {
@@ -330,10 +337,10 @@ impl ReplicaClient {
         self.metrics.failed_attempts.with_label_values(&[error.reason()]).inc();
         // A timeout much shorter than usual, because the caller's deadline is near, says nothing about the node.
         if matches!(error, ReplicaCallError::TimedOut) && time < self.settings.attempt_timeout / 2 {
-            return;
+            return self.health.suspect(node);
         }
         if error.is_node_unhealthy() {
-            self.health.mark_unhealthy(node, self.runtime.instant());
+            self.health.mark_unhealthy(node);
         }
         if policy == ReplicaPolicy::Leader && !error.is_final() {
             shards.into_iter().for_each(|shard| self.leaders.invalidate(shard, node));

@@ -9,7 +9,7 @@ pub struct Settings {
     pub attempt_timeout: Duration,
     /// The timeout for opening a connection.
     pub connect_timeout: Duration,
-    /// How long after its last failure a node is probed. Until a probe succeeds, the other replicas are called first.
+    /// How long after its last failure of a call or a probe a node is called after the other replicas.
     pub probe_interval: Duration,
     /// The size of the retry budget: retries that may be made at once after a time without retries.
     pub retry_budget_max: u32,

@@ -108,6 +108,11 @@ impl ClusterCheck {
         recent.map(|(cluster, _)| *cluster).collect()
     }
 
+    /// Forgets the calls so far. Processes that still run call again within seconds.
+    pub fn forget_callers(&self) {
+        self.0.refused.lock().clear();
+    }
+
     /// Refuses a call whose header names another cluster.
     pub(crate) fn admit(&self, caller: Option<&HeaderValue>) -> Result<(), Status> {
         match caller {

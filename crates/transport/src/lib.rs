@@ -20,6 +20,7 @@ mod method;
 pub mod methods;
 mod multiplexed_client;
 mod multiplexed_server;
+mod relay;
 mod response_body;
 mod retrying_channel;
 
@@ -45,6 +46,7 @@ pub use crate::credentials::{Authorization, Credentials, GrpcChannel, InvalidAdd
 pub use crate::method::Method;
 use crate::multiplexed_client::MultiplexedClient;
 pub use crate::multiplexed_server::Services;
+pub use crate::relay::Relay;
 pub use crate::retrying_channel::RetryingChannel;
 
 /// More addresses than any cluster has at a time. A pool that reaches this number drops its channels and starts over.

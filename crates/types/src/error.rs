@@ -24,7 +24,7 @@ pub enum ErrorKind {
     Overloaded,
     /// Retry later or elsewhere. Nothing was changed.
     Unavailable,
-    /// The deadline passed; the request may have been applied. Retry with the same write id.
+    /// The request may have been applied, as when its deadline has passed. Retry with the same write id.
     Unknown,
     /// Stored bytes failed a check.
     Corrupt,
@@ -85,7 +85,20 @@ pub struct Error {
     pub retry_after_ms: u32,
 }
 
+/// The beginning of the message of [`Error::outcome_unknown`], which clients know too.
+const OUTCOME_UNKNOWN: &str = "the outcome is unknown";
+
 impl Error {
+    /// An error of the kind `Unknown` before the deadline: a retry was refused for `reason` after a response was lost.
+    pub fn outcome_unknown(reason: &str) -> Self {
+        Self::new(ErrorKind::Unknown, format!("{OUTCOME_UNKNOWN}, and an earlier attempt may have been applied: {reason}"))
+    }
+
+    /// Whether the request has run out of time.
+    pub fn is_timeout(&self) -> bool {
+        self.kind == ErrorKind::Unknown && !self.message.starts_with(OUTCOME_UNKNOWN)
+    }
+
     /// An error without a subject.
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> Self {
         Self { kind, message: message.into(), subject: None, retry_after_ms: 0 }

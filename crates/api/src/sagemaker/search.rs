@@ -61,6 +61,7 @@ struct Request {
     next_token: Option<String>,
     max_results: Option<i64>,
     cross_account_filter_option: Option<String>,
+    visibility_conditions: Option<Vec<serde::de::IgnoredAny>>,
 }
 
 /// `SearchExpression`.
@@ -174,6 +175,10 @@ impl Request {
 
     /// The router's request. All constraints must hold.
     fn into_wire(self) -> Result<v1::SearchRequest, AwsError> {
+        if self.visibility_conditions.is_some_and(|conditions| !conditions.is_empty()) {
+            let error = granary_types::Error::invalid("VisibilityConditions are not supported: use Filters");
+            return Err(AwsError::from_error(ErrorModel::ControlPlane, error));
+        }
         let resource = match self.resource.as_deref() {
             Some(FEATURE_GROUP) => v1::SearchResource::FeatureGroup,
             Some(FEATURE_METADATA) => v1::SearchResource::Feature,

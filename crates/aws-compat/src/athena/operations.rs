@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use granary_api::aws::Call;
 use granary_auth::{Action, Caller, Resource};
 use serde::Deserialize;
+use serde::de::IgnoredAny;
 use serde_json::{Value, json};
 
 use super::executions::{Execution, ExecutionEnd, FinalState, Submission, TokenClaim};
@@ -43,6 +44,8 @@ struct Context {
 #[serde(rename_all = "PascalCase", default)]
 struct ResultConfiguration {
     output_location: Option<String>,
+    encryption_configuration: Option<IgnoredAny>,
+    expected_bucket_owner: Option<String>,
 }
 
 /// The members of all operations. Each operation checks those that it needs.
@@ -201,6 +204,13 @@ impl Athena {
     }
 
     async fn start_query_execution(&self, glue: &Glue, request: AthenaRequest) -> JsonResult {
+        let ResultConfiguration { encryption_configuration, expected_bucket_owner, .. } = &request.result_configuration;
+        if encryption_configuration.is_some() {
+            return Err(invalid("results have the bucket's default encryption: leave out EncryptionConfiguration"));
+        }
+        if expected_bucket_owner.as_ref().is_some_and(|owner| *owner != self.settings.account_id) {
+            return Err(invalid(format!("ExpectedBucketOwner must be this account, {}", self.settings.account_id)));
+        }
         let submission = self.submission(glue.caller(), &request)?;
         let mut id = self.executions.new_id(submission.principal.as_deref());
         if let Some(token) = &request.client_request_token {

@@ -21,7 +21,7 @@ pub(super) fn name(group: &FeatureGroup) -> Option<(String, String)> {
     Some((entry.database.to_lowercase(), entry.table.to_lowercase()))
 }
 
-pub(super) fn find(catalog: &CatalogView, database: &str, table: &str) -> Option<Arc<FeatureGroup>> {
+pub(crate) fn find(catalog: &CatalogView, database: &str, table: &str) -> Option<Arc<FeatureGroup>> {
     let is = |group: &&Arc<FeatureGroup>| name(group).is_some_and(|(of, named)| of == database && named == table);
     catalog.groups_with_versions().find(is).cloned()
 }

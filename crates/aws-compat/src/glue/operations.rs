@@ -10,6 +10,7 @@ use serde_json::{Map, Value, json};
 use super::{Database, Glue, Table, normalized_name, not_found, store_failed};
 use crate::access::{self, audited};
 use crate::json::{AwsError, JsonResult, epoch_seconds, operation_name, paginate, parse_body};
+use crate::table_permissions::open_to_everybody;
 use crate::registered_locations::LocationSet;
 use crate::table_permissions::Permission;
 
@@ -138,6 +139,10 @@ impl Glue {
 
     async fn handle_create_database(&self, request: GlueRequest) -> JsonResult {
         let input = request.database_input.ok_or_else(|| missing("DatabaseInput"))?;
+        if input.get("CreateTableDefaultPermissions").is_some_and(|it| *it != open_to_everybody()) {
+            let message = "every table begins with ALL for IAM_ALLOWED_PRINCIPALS: revoke it from single tables";
+            return Err(AwsError::new("InvalidInputException", message));
+        }
         if self.create_database(input).await? {
             return Ok(json!({}));
         }

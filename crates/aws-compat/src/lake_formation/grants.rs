@@ -5,10 +5,10 @@ use std::collections::BTreeMap;
 use serde_json::{Map, Value, json};
 
 use super::LakeFormation;
-use super::operations::{ALL, EVERYBODY, LakeFormationRequest, check_principal, invalid, not_found, store_failed};
+use super::operations::{LakeFormationRequest, check_principal, invalid, not_found, store_failed};
 use crate::documents::digest;
 use crate::json::{AwsError, JsonResult, epoch_seconds, paginate};
-use crate::table_permissions::{Grant, Permission, TableGrants, TableId};
+use crate::table_permissions::{ALL, EVERYBODY, Grant, Permission, TableGrants, TableId};
 
 /// Parses the names of permissions; `ALL` means every permission.
 fn permissions_of(names: &[String]) -> Result<Vec<Permission>, AwsError> {

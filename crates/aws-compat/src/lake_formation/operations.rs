@@ -10,7 +10,7 @@ use crate::access::{self, NO_RESOURCE, audited};
 use crate::identity;
 use crate::json::{AwsError, JsonResult, epoch_seconds, paginate, parse_body};
 use crate::registered_locations::{RegisteredLocation, bucket_and_prefix};
-use crate::table_permissions::Administrators;
+use crate::table_permissions::{Administrators, EVERYBODY, open_to_everybody};
 
 /// The most items of a page, as on AWS.
 const PAGE_MAX: usize = 1_000;
@@ -18,9 +18,6 @@ const PAGE_MAX: usize = 1_000;
 const PAGE: usize = 100;
 /// The most administrators, as on AWS.
 const ADMINISTRATORS_MAX: usize = 30;
-/// Lake Formation's principal for everybody with access through IAM, which is every caller here.
-pub(super) const EVERYBODY: &str = "IAM_ALLOWED_PRINCIPALS";
-pub(super) const ALL: &str = "ALL";
 
 #[derive(Debug, Clone, Default, Deserialize)]
 #[serde(rename_all = "PascalCase", default)]
@@ -129,8 +126,8 @@ impl LakeFormation {
             Action::LakeDeregisterResource => self.deregister_resource(&request).await,
             Action::LakeDescribeResource => self.describe_resource(&request).await,
             Action::LakeListResources => self.list_resources(&request).await,
-            Action::LakeGrantPermissions => self.grant_permissions(&request).await,
-            Action::LakeRevokePermissions => self.revoke_permissions(&request).await,
+            Action::LakeGrantPermissions => self.enforced(self.grant_permissions(&request).await).await,
+            Action::LakeRevokePermissions => self.enforced(self.revoke_permissions(&request).await).await,
             Action::LakeListPermissions => self.list_permissions(&request).await,
             Action::LakeGetDataLakeSettings => self.get_settings().await,
             Action::LakePutDataLakeSettings => self.put_settings(&request).await,
@@ -139,6 +136,12 @@ impl LakeFormation {
             }
             _ => Err(AwsError::unknown_operation(action.name())),
         }
+    }
+
+    /// Makes all readers obey the grants. Also after a refusal, because the call may repeat one that failed here.
+    async fn enforced(&self, result: JsonResult) -> JsonResult {
+        Box::pin(self.copier.copy()).await?;
+        result
     }
 
     pub(super) fn check_catalog(&self, id: Option<&str>) -> Result<(), AwsError> {
@@ -270,10 +273,6 @@ impl LakeFormation {
         self.permissions.set_administrators(&administrators).await.map_err(|e| store_failed(&e))?;
         Ok(json!({}))
     }
-}
-
-fn open_to_everybody() -> Value {
-    json!([{ "Principal": { "DataLakePrincipalIdentifier": EVERYBODY }, "Permissions": [ALL] }])
 }
 
 fn described(location: &RegisteredLocation) -> Value {

@@ -10,7 +10,8 @@ use http::{Response, StatusCode};
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
 
-use super::{NAMESPACE, S3, S3Error, S3Result};
+use super::restrictions::check_bucket_policy;
+use super::{NAMESPACE, Request, S3, S3Error, S3Result};
 use crate::object_paths::{PathError, S3Uri, is_bucket_name};
 use crate::xml::Xml;
 
@@ -114,8 +115,14 @@ impl S3 {
         Ok(no_content())
     }
 
-    /// Accepts a policy without storing it, since only Granary's own policies decide.
-    pub(super) async fn put_bucket_policy(&self, bucket: &str) -> S3Result {
+    pub(super) async fn put_bucket_policy(&self, request: &Request) -> S3Result {
+        self.check_bucket(&request.bucket).await?;
+        check_bucket_policy(&request.call.body)?;
+        Ok(no_content())
+    }
+
+    /// No bucket has a policy.
+    pub(super) async fn delete_bucket_policy(&self, bucket: &str) -> S3Result {
         self.check_bucket(bucket).await?;
         Ok(no_content())
     }

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use granary_types::FeatureGroup;
 use object_store::ObjectStore;
 use object_store::path::Path;
 
@@ -10,17 +11,15 @@ use super::{S3, S3Error};
 impl S3 {
     /// The store through which the object at `path`, and its parts, are written.
     pub(super) fn store_for(&self, path: &Path) -> Result<Arc<dyn ObjectStore>, S3Error> {
+        let Some(group) = self.encrypting_group(path) else { return Ok(Arc::clone(self.documents.store())) };
+        self.paths.warehouse().group_store(&group).map_err(|error| S3Error::new(500, "InternalError", error.to_string()))
+    }
+
+    /// The group with a KMS key whose table has this path.
+    pub(super) fn encrypting_group(&self, path: &Path) -> Option<Arc<FeatureGroup>> {
         let (catalog, warehouse) = (self.query.catalog(), self.paths.warehouse());
-        for group in catalog.groups() {
-            if group.offline.as_ref().is_none_or(|offline| offline.kms_key_id.is_none()) {
-                continue;
-            }
-            let table = warehouse.table_url(group).ok().and_then(|url| Path::from_url_path(url.path()).ok());
-            if table.is_some_and(|table| path.prefix_matches(&table)) {
-                let store = warehouse.group_store(group);
-                return store.map_err(|error| S3Error::new(500, "InternalError", error.to_string()));
-            }
-        }
-        Ok(Arc::clone(self.documents.store()))
+        let mut groups = catalog.groups().filter(|it| it.offline.as_ref().is_some_and(|it| it.kms_key_id.is_some()));
+        let table = |group| warehouse.table_url(group).ok().and_then(|url| Path::from_url_path(url.path()).ok());
+        groups.find(|group| table(group).is_some_and(|table| path.prefix_matches(&table))).cloned()
     }
 }

@@ -10,7 +10,7 @@ use granary_proto::internal::{RaiseClusterVersion, SetDraining, SetPreferredLead
 use granary_types::mutants::{Mutant, is_planted};
 use granary_types::{Error, ErrorKind, NodeId, ShardId};
 
-use crate::{CLUSTER_VERSION, CatalogState, DENY_BY_DEFAULT_VERSION, FOUNDING_NODE_MAX, ReplicaEntry, ReplicaMove};
+use crate::{CLUSTER_VERSION, CatalogState, DENY_BY_DEFAULT_VERSION, FOUNDING_NODE_MAX, GROWTH_AND_RELAY_VERSION, ReplicaEntry, ReplicaMove};
 
 /// Whether this build may apply the change, and the entries that follow it.
 pub(super) fn is_supported(change: &Change) -> bool {
@@ -81,7 +81,7 @@ impl CatalogState {
         let shard = ShardId(command.shard);
         let to_node = (command.to_node != 0).then(|| self.known_node(command.to_node)).transpose()?;
         match self.membership.moves.get(&shard) {
-            Some(moving) if (moving.from.replica.0, moving.to_node) == (command.from_replica, to_node) => return Ok(()),
+            Some(moving) if (moving.from.map_or(0, |it| it.replica.0), moving.to_node) == (command.from_replica, to_node) => return Ok(()),
             Some(moving) if !is_planted(Mutant::StartsSecondMove) => {
                 let message = format!("another replica of shard {shard} is being moved: move={}", moving.id);
                 return Err(Error::new(ErrorKind::InUse, message));
@@ -90,12 +90,15 @@ impl CatalogState {
         }
         let replicas = self.replicas_mut(shard)?.clone();
         let from = replicas.iter().copied().find(|entry| entry.replica.0 == command.from_replica);
-        let from = from.ok_or_else(|| not_found(format!("shard {shard} has no replica {}", command.from_replica)))?;
+        let may_grow = to_node.is_some() && self.membership.cluster_version >= GROWTH_AND_RELAY_VERSION;
+        if from.is_none() && !(command.from_replica == 0 && may_grow) {
+            return Err(not_found(format!("shard {shard} has no replica {}", command.from_replica)));
+        }
         match to_node {
             Some(to) if self.membership.draining.contains(&to) => {
                 return Err(Error::invalid(format!("node {to} is draining")));
             }
-            Some(to) if to != from.node && replicas.iter().any(|entry| entry.node == to) => {
+            Some(to) if from.is_none_or(|from| to != from.node) && replicas.iter().any(|entry| entry.node == to) => {
                 return Err(Error::invalid(format!("node {to} already has a replica of shard {shard}")));
             }
             None if replicas.len() <= self.replication_factor() => {
@@ -114,8 +117,8 @@ impl CatalogState {
         let Some((shard, moving)) = self.find_move(id).filter(|(_, moving)| !moving.is_promoted) else { return Ok(()) };
         let replicas = self.replicas_mut(shard)?;
         let replaced =
-            replicas.iter().filter_map(|entry| if *entry == moving.from { moving.to() } else { Some(*entry) });
-        *replicas = replaced.chain([moving.from]).collect();
+            replicas.iter().filter_map(|entry| if Some(*entry) == moving.from { moving.to() } else { Some(*entry) });
+        *replicas = replaced.chain(moving.from.or(moving.to())).collect();
         self.membership.moves.insert(shard, ReplicaMove { is_promoted: true, ..moving });
         self.membership.changed_groups.insert(shard);
         Ok(())
@@ -123,7 +126,7 @@ impl CatalogState {
 
     fn finish_move(&mut self, id: u64) -> Result<(), Error> {
         let Some((shard, moving)) = self.find_move(id).filter(|(_, moving)| moving.is_promoted) else { return Ok(()) };
-        self.replicas_mut(shard)?.retain(|entry| *entry != moving.from);
+        self.replicas_mut(shard)?.retain(|entry| Some(*entry) != moving.from);
         self.membership.moves.remove(&shard);
         Ok(())
     }

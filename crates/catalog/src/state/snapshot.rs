@@ -10,7 +10,7 @@ use granary_proto::convert::{
     cluster_from_wire, cluster_to_wire, feature_group_from_wire, feature_group_to_wire, stream_from_wire,
     stream_to_wire, u128_from_wire, u128_to_wire,
 };
-use granary_proto::internal::{Catalog, Node, ShardInfo};
+use granary_proto::internal::{Catalog, ClosedHistories, Node, ShardInfo};
 use granary_types::{NodeId, ShardId};
 
 use super::feature_groups::name_entry;
@@ -48,7 +48,7 @@ impl CatalogState {
         state.version = wire.version;
         state.nodes = nodes_from_wire(&wire.nodes)?;
         state.shards = shards_from_wire(&wire.shards)?;
-        state.membership = wire.membership.as_ref().map(Membership::from_wire).transpose()?.unwrap_or_default();
+        state.membership = wire.membership.as_ref().map(Membership::from_wire).unwrap_or_default();
         state.table = table_from_wire(wire, &state.shards)?;
         for group in &wire.feature_groups {
             let group = Arc::new(feature_group_from_wire(group)?);
@@ -67,6 +67,7 @@ impl CatalogState {
             expiries: wire.key_expiries.clone(),
             uses: wire.key_uses.clone(),
         });
+        state.closed_histories = Arc::new(ClosedHistories { by_feature_group: wire.closed_histories.clone() });
         state.load_services(&wire.feature_services)?;
         state.load_sources(&wire.sources)?;
         state.source_inheritance = Arc::new(wire.source_inheritance.clone().unwrap_or_default());
@@ -142,6 +143,7 @@ impl CatalogView {
             feature_services: self.services().map(|service| service.to_wire()).collect(),
             sources: self.sources().map(|source| (**source).clone()).collect(),
             source_inheritance: Some((*self.source_inheritance).clone()).filter(|it| *it != Default::default()),
+            closed_histories: self.closed_histories.by_feature_group.clone(),
             key_revocations: self.key_states.revocations.clone(),
             key_expiries: self.key_states.expiries.clone(),
             key_uses: self.key_states.uses.clone(),

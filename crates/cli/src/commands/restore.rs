@@ -60,6 +60,9 @@ pub(crate) struct RestoreArgs {
     /// Go on although an offline table has lost history
     #[arg(long)]
     accept_table_loss: bool,
+    /// End when the restored cluster serves reads, while the old one still does too. Repeat without this to accept writes
+    #[arg(long, conflicts_with = "lost_shards")]
+    read_only: bool,
     /// Replay the backup and print the plan, but change nothing
     #[arg(long)]
     dry_run: bool,
@@ -155,6 +158,7 @@ async fn request(
         warehouse,
         shard_count: args.shard_count,
         accepts_table_loss: args.accept_table_loss,
+        stays_read_only: args.read_only,
         backup: parts.backup(),
     })
 }
@@ -166,7 +170,7 @@ fn effect(request: &Request, client: &ClusterClient) -> String {
     let target = format!("Cluster {} gets {shards} on {}", catalog.cluster, counted(catalog.nodes().len(), "node"));
     match &request.mode {
         Mode::InPlace => format!(
-            "{target}, and takes over {location}.\nThe old cluster can never write there again, and refuses reads after 15 minutes."
+            "{target}, and takes over {location}.\nThe old cluster can never write there again, and refuses reads once the new one accepts writes."
         ),
         Mode::Clone { tables: CopiedTables::AllExcept(left_out), .. } if !left_out.is_empty() => format!(
             "{target}, and copies of the tables in {location}, but NO HISTORY of {}.\nWindows, runs of scheduled views \
@@ -233,7 +237,11 @@ fn plan_json(summary: &Summary) -> Value {
 }
 
 fn result_text(proof: Option<&Proof>, client: &ClusterClient) -> String {
-    let mut text = "the restored shards accept writes; `granary status` shows what is left to do\n".to_owned();
+    let mut text = match client.catalog().is_restoring_all() {
+        true => "the restored shards serve reads; move the readers, and repeat without --read-only to accept writes\n",
+        false => "the restored shards accept writes; `granary status` shows what is left to do\n",
+    }
+    .to_owned();
     text.extend(proof.map(proof_text));
     if client.catalog().views().next().is_some() {
         text +=

@@ -2,7 +2,7 @@
 
 use clap::Args;
 use granary_proto::internal::ReplicaStatus;
-use granary_server::cluster::{ClusterState, NodeReport, NodeStatus};
+use granary_server::cluster::{ClusterState, NodeReport, NodeStatus, STATUS_TIMEOUT};
 use granary_server::config::Config;
 use granary_types::{Error, ErrorKind};
 use serde_json::json;
@@ -32,7 +32,7 @@ const PROBLEMS_SHOWN_MAX: usize = 20;
 
 pub(super) async fn run(args: &StatusArgs, config: &Config, global: &Global) -> anyhow::Result<()> {
     let seeds = global::seeds(&args.seeds, config, global);
-    let state = ClusterState::fetch(seeds, &global.nodes).await?;
+    let state = ClusterState::fetch(seeds, &global.nodes.with_timeout(global.nodes.timeout.min(STATUS_TIMEOUT))).await?;
     let output = Output::new(global.output);
     if let Some(node) = args.can_stop {
         return can_stop(node, &state, output);
@@ -105,7 +105,10 @@ fn text(state: &ClusterState) -> String {
                 if replica.shard == 0 { "meta".to_owned() } else { replica.shard.to_string() },
                 if replica.shard == 0 { String::new() } else { count(replica.shard).to_string() },
                 node.to_string(),
-                replica.role.clone(),
+                match (replica.role.as_str(), state.leader_of(replica.shard)) {
+                    ("leader", leader) if leader != Some(*node) => "former leader".to_owned(),
+                    (role, _) => role.to_owned(),
+                },
                 replica.term.to_string(),
                 replica.applied_index.to_string(),
                 replica.cells.to_string(),

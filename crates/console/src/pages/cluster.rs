@@ -21,6 +21,8 @@ pub struct ClusterReport {
     pub problems: Vec<(String, String)>,
     /// All nodes of the catalog, except those that were drained and stopped.
     pub nodes: Vec<NodeSummary>,
+    /// The node that leads each shard with a majority.
+    pub leaders: BTreeMap<u32, u64>,
     /// Draining nodes, and moves of replicas.
     pub membership: ClusterMembership,
 }
@@ -57,7 +59,7 @@ pub(crate) async fn show(visit: &Visit) -> Result<Page, Error> {
     let (shown, pages) = paginate(visit, &shards);
     let up = report.nodes.iter().filter(|node| node.failure.is_none()).count();
     let all_shards = visit.console.query.catalog().shards().len();
-    let led = shards.iter().filter(|(shard, replicas)| *shard > 0 && leader(replicas).is_some()).count();
+    let led = report.leaders.keys().filter(|shard| **shard > 0).count();
     let node_header =
         ["Node", "State", "Safe to stop, one at a time", "Address", "Replicas", "Leaders", "Memory of the process"];
     let shard_header = [
@@ -78,9 +80,9 @@ pub(crate) async fn show(visit: &Visit) -> Result<Page, Error> {
                 ("Events not yet offline", html! { (count(shards.iter().map(|(_, replicas)| pending_events(replicas)).sum())) }),
                 ("Replicas being moved", html! { (report.membership.moves.len()) }),
             ]))
-            section { h2 { "Nodes" } (table("Nodes", &node_header, html! { @for node in &report.nodes { (node_row(node, &report.membership)) } })) }
+            section { h2 { "Nodes" } (table("Nodes", &node_header, html! { @for node in &report.nodes { (node_row(node, &report)) } })) }
             (moves(&report.membership))
-            section { h2 { "Shards" } (table("Shards", &shard_header, html! { @for (shard, replicas) in shown { (shard_row(*shard, replicas)) } })) (pages) }
+            section { h2 { "Shards" } (table("Shards", &shard_header, html! { @for (shard, replicas) in shown { (shard_row(*shard, replicas, report.leaders.get(shard))) } })) (pages) }
         }
     };
     Ok(Page::new(Section::Cluster, "Cluster", body))
@@ -89,7 +91,7 @@ pub(crate) async fn show(visit: &Visit) -> Result<Page, Error> {
 fn problems(report: &ClusterReport) -> Markup {
     html! {
         @if report.problems.is_empty() {
-            p { (badge(true, "No problems")) }
+            p.verdict { (badge(true, "No problems")) }
         } @else {
             section.bad {
                 h2 { (counted(report.problems.len(), "problem")) }
@@ -99,24 +101,24 @@ fn problems(report: &ClusterReport) -> Markup {
     }
 }
 
-fn node_row(node: &NodeSummary, membership: &ClusterMembership) -> Markup {
+fn node_row(node: &NodeSummary, report: &ClusterReport) -> Markup {
     let (used, limit) = node.memory_bytes;
     html! {
         tr {
             th scope="row" { (node.id) }
             td.wraps {
                 (badge(node.failure.is_none(), node.failure.as_deref().unwrap_or("up")))
-                @if membership.draining_nodes.contains(&node.id) { " " span.badge { "draining" } }
+                @if report.membership.draining_nodes.contains(&node.id) { " " span.badge { "draining" } }
             }
             td {
                 @match node.reasons_not_to_stop.as_slice() {
-                    [] => (badge(true, "yes")),
+                    [] => span.verdict { (badge(true, "yes")) },
                     [first, others @ ..] => { (badge(false, "no")) " " (first) @if !others.is_empty() { (muted(format!(", and {} more", others.len()))) } },
                 }
             }
             td { (node.address) }
             td { @if node.failure.is_none() { (node.replicas.len()) } }
-            td { @if node.failure.is_none() { (node.replicas.iter().filter(|replica| replica.role == "leader").count()) } }
+            td { @if node.failure.is_none() { (report.leaders.values().filter(|leader| **leader == node.id).count()) } }
             td.nowrap { @if limit > 0 { meter value=(used) max=(limit) high=(limit / 4 * 3) optimum="0" aria-label="Memory used" {} " " (bytes(used)) " of " (bytes(limit)) } }
         }
     }
@@ -141,17 +143,12 @@ fn shard_name(shard: u32) -> String {
     if shard == 0 { "meta".to_owned() } else { shard.to_string() }
 }
 
-/// A deposed leader may not know it yet.
-fn leader<'a>(replicas: &Replicas<'a>) -> Option<(u64, &'a ReplicaStatus)> {
-    replicas.iter().copied().filter(|(_, replica)| replica.role == "leader").max_by_key(|(_, replica)| replica.term)
-}
-
 fn pending_events(replicas: &Replicas<'_>) -> u64 {
     let newest = replicas.iter().map(|(_, replica)| replica).max_by_key(|replica| replica.applied_index);
     newest.map_or(0, |replica| replica.change_log_last.saturating_sub(replica.change_log_trimmed))
 }
 
-fn shard_row(shard: u32, replicas: &Replicas<'_>) -> Markup {
+fn shard_row(shard: u32, replicas: &Replicas<'_>, leader: Option<&u64>) -> Markup {
     let applied = || replicas.iter().map(|(_, replica)| replica.applied_index);
     let behind = applied().max().unwrap_or(0) - applied().min().unwrap_or(0);
     let node = |(node, replica): &(u64, &ReplicaStatus)| match replica.role.as_str() {
@@ -161,7 +158,7 @@ fn shard_row(shard: u32, replicas: &Replicas<'_>) -> Markup {
     html! {
         tr {
             th scope="row" { (shard_name(shard)) }
-            td.nowrap { @match leader(replicas) { Some((node, _)) => { "node " (node) }, None => (badge(false, "none")) } }
+            td.nowrap { @match leader { Some(node) => { "node " (node) }, None => (badge(false, "none")) } }
             td { (replicas.iter().map(node).collect::<Vec<_>>().join(", ")) }
             td { (count(behind)) }
             td { @if shard > 0 { (count(replicas.iter().map(|(_, replica)| replica.cells).max().unwrap_or(0))) } }

@@ -41,7 +41,7 @@ impl Node {
         for shard in catalog.raft_groups() {
             for member in shard.old_voters() {
                 // A replica that is being moved away loses its leader just before it is deleted.
-                let is_leaving = shard.moving.is_some_and(|moving| moving.is_promoted && moving.from == member);
+                let is_leaving = shard.moving.is_some_and(|moving| moving.is_promoted && moving.from == Some(member));
                 if member.node == self.node {
                     self.replica_readiness(shard.id).or_else(|why| if is_leaving { Ok(()) } else { Err(why) })?;
                 } else if catalog.node_address(member.node) == Some(own_address) {

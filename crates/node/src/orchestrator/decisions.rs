@@ -35,18 +35,19 @@ fn advance_move(health: &ClusterHealth<'_>, group: RaftGroup<'_>) -> Option<Chan
         let (leader, report) = health.leader(group)?;
         let mut voters: Vec<u64> = group.new_voters().map(|voter| voter.replica.0).collect();
         voters.sort_unstable();
-        let has_switched = leader != moving.from && report.voters == voters;
+        let has_switched = Some(leader) != moving.from && report.voters == voters;
         return (has_switched || is_planted(Mutant::FinishesMoveEarly)).then_some(Change::FinishMove(moving.id));
     }
+    let old = moving.from.map(|from| health.of_replica(group, from));
     let is_needless = match moving.reason {
-        MoveReason::Repair => health.of_replica(group, moving.from) == Health::Healthy,
-        MoveReason::Drain => !health.is_draining(moving.from.node),
-        MoveReason::Manual | MoveReason::Zones | MoveReason::Balance => false,
+        MoveReason::Repair => old == Some(Health::Healthy),
+        MoveReason::Drain => !moving.from.is_some_and(|from| health.is_draining(from.node)),
+        MoveReason::Manual | MoveReason::Zones | MoveReason::Balance | MoveReason::Grow => false,
     };
     let has_no_target =
         moving.to_node.is_some_and(|to| health.is_draining(to) || health.is_down_for(to, TARGET_TIMEOUT));
     // A working replica is given up only while all others work, and a repair of the group comes first.
-    let is_repair = health.of_replica(group, moving.from) == Health::Lost;
+    let is_repair = old == Some(Health::Lost);
     let needed = group.new_voters().filter(|voter| !is_repair || Some(*voter) == moving.to());
     let needed: Vec<_> = needed.map(|voter| health.of_replica(group, voter)).collect();
     if is_needless || has_no_target || needed.contains(&Health::Lost) {
@@ -64,7 +65,10 @@ fn start_move(health: &ClusterHealth<'_>, planned: PlannedMove, moves_max: usize
     }
     Some(Change::StartMove(StartMove {
         shard: planned.shard.0,
-        from_replica: health.view.raft_group(planned.shard)?.replica_on(planned.from)?.0,
+        from_replica: match planned.from {
+            Some(from) => health.view.raft_group(planned.shard)?.replica_on(from)?.0,
+            None => 0,
+        },
         to_node: planned.to.map_or(0, |node| node.0),
         reason: reason_to_wire(planned.reason).into(),
     }))
@@ -81,6 +85,7 @@ pub(super) fn reason_to_wire(reason: Reason) -> MoveReason {
     match reason {
         Reason::Repair => MoveReason::Repair,
         Reason::Drain => MoveReason::Drain,
+        Reason::Grow => MoveReason::Grow,
         Reason::Zones => MoveReason::Zones,
         Reason::Balance => MoveReason::Balance,
     }

@@ -61,7 +61,7 @@ fn moves(health: &ClusterHealth<'_>) -> Vec<MoveDescription> {
     let running = health.view.membership().moves.iter().map(|(shard, moving)| MoveDescription {
         id: moving.id,
         shard: shard.0,
-        from_node: moving.from.node.0,
+        from_node: moving.from.map_or(0, |it| it.node.0),
         to_node: moving.to_node.map_or(0, |node| node.0),
         reason: reason_name(moving.reason).to_owned(),
         state: if moving.is_promoted { "switching" } else { "copying" }.to_owned(),
@@ -70,7 +70,7 @@ fn moves(health: &ClusterHealth<'_>) -> Vec<MoveDescription> {
     let planned = layout.plan().take(PLANNED_MOVES_MAX).map(|planned| MoveDescription {
         id: 0,
         shard: planned.shard.0,
-        from_node: planned.from.0,
+        from_node: planned.from.map_or(0, |node| node.0),
         to_node: planned.to.map_or(0, |node| node.0),
         reason: reason_name(reason_to_wire(planned.reason)).to_owned(),
         state: "planned".to_owned(),
@@ -82,6 +82,7 @@ pub(super) fn reason_name(reason: MoveReason) -> &'static str {
     match reason {
         MoveReason::Manual => "manual",
         MoveReason::Repair => "repair",
+        MoveReason::Grow => "grow",
         MoveReason::Drain => "drain",
         MoveReason::Zones => "zones",
         MoveReason::Balance => "balance",

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use granary_catalog::{CatalogView, NodeEntry, RaftGroup, ReplicaEntry};
+use granary_catalog::{CatalogView, GROWTH_AND_RELAY_VERSION, NodeEntry, RaftGroup, ReplicaEntry};
 use granary_placement::rebalancer::{self, Health, Layout};
 use granary_proto::internal::{DiskState, HeartbeatResponse, ReplicaReport};
 use granary_types::{NodeId, ShardId};
@@ -43,6 +43,8 @@ impl NodeReport {
 pub(crate) struct ClusterHealth<'a> {
     pub(super) view: &'a CatalogView,
     pub(super) lost_after: Duration,
+    /// The configured number.
+    pub(super) replicas: usize,
     reports: BTreeMap<NodeId, NodeReport>,
     avoided: BTreeSet<NodeId>,
     now: Instant,
@@ -54,9 +56,9 @@ impl<'a> ClusterHealth<'a> {
         reports: BTreeMap<NodeId, NodeReport>,
         avoided: BTreeSet<NodeId>,
         now: Instant,
-        lost_after: Duration,
+        (lost_after, replicas): (Duration, usize),
     ) -> Self {
-        Self { view, lost_after, reports, avoided, now }
+        Self { view, lost_after, replicas, reports, avoided, now }
     }
 
     pub(crate) fn is_up(&self, node: NodeId) -> bool {
@@ -178,9 +180,10 @@ impl<'a> ClusterHealth<'a> {
         let mut layout = Layout {
             nodes: self.view.nodes().iter().map(|entry| (entry.id, node(entry.id))).collect(),
             groups: self.view.raft_groups().map(|listed| (listed.id, group(listed))).collect(),
+            wanted_replicas: if version >= GROWTH_AND_RELAY_VERSION { self.replicas } else { 0 },
         };
         for (shard, moving) in &self.view.membership().moves {
-            layout.apply(*shard, moving.from.node, moving.to_node);
+            layout.apply(*shard, moving.from.map(|it| it.node), moving.to_node);
         }
         layout
     }
@@ -217,7 +220,7 @@ mod tests {
             let response = is_disk_clean.map(|is_disk_clean| HeartbeatResponse { is_disk_clean, ..Default::default() });
             report.record(response, false, now);
             let reports = BTreeMap::from([(node, report.clone())]);
-            let health = ClusterHealth::new(&view, reports, BTreeSet::new(), now, Duration::from_mins(10));
+            let health = ClusterHealth::new(&view, reports, BTreeSet::new(), now, (Duration::from_mins(10), 3));
             assert_eq!(health.disk(node), expected, "in minute {minute}");
         }
     }

@@ -76,6 +76,7 @@ impl NodeMonitor {
 
     /// Sends heartbeats until the node is forgotten, and returns its id.
     async fn watch_node(&self, node: NodeId) -> NodeId {
+        let mut responded = true;
         loop {
             let view = self.catalog.view();
             if view.node(node).is_none() {
@@ -83,6 +84,11 @@ impl NodeMonitor {
                 return node;
             }
             let response = self.heartbeat(node, false).await;
+            match (std::mem::replace(&mut responded, response.is_some()), response.is_some()) {
+                (true, false) => tracing::warn!(%node, "lost contact with a node"),
+                (false, true) => tracing::info!(%node, "a node responds again"),
+                _ => {}
+            }
             let is_behind = response.as_ref().is_some_and(|it| it.catalog_version < view.version);
             let (has_replicas, now) = (view.replicas_on(node).next().is_some(), self.runtime.instant());
             self.reports.send_modify(|reports| reports.entry(node).or_default().record(response, has_replicas, now));

@@ -323,6 +323,7 @@ impl Meta for MetaService {
             processes: self.processes.recent(self.runtime.instant()),
             refused_writes: context.metrics.refusals.current(self.runtime.instant()),
             machine: self.settings.machine.clone(),
+            configured_replicas: self.settings.replicas,
             backup: self.warehouses.backup(self.runtime.instant()),
         }))
     }

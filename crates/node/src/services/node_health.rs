@@ -56,6 +56,10 @@ impl NodeHealth for MetaService {
     }
 
     async fn report_process(&self, request: Request<ProcessReport>) -> Result<Response<ReportProcessResponse>, Status> {
+        // A process that has just started may be one that has called for another cluster.
+        if !self.processes.knows(request.get_ref().id) {
+            self.cluster_check.forget_callers();
+        }
         if !self.processes.record(request.into_inner(), self.runtime.instant()) {
             tracing::warn!("no room for the report of a process, so `granary status` lacks its problems");
             return Err(Status::resource_exhausted("the node has no room for the report"));

@@ -41,6 +41,10 @@ struct Received {
 }
 
 impl ProcessReports {
+    pub(super) fn knows(&self, process: u64) -> bool {
+        self.0.lock().by_id.contains_key(&process)
+    }
+
     /// Replaces the last report of the process. Returns whether there was room.
     pub(super) fn record(&self, report: ProcessReport, now: Instant) -> bool {
         let (bytes, mut reports) = (report.encoded_len(), self.0.lock());

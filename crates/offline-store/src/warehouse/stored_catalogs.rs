@@ -82,15 +82,15 @@ impl Warehouse {
         Ok(objects.iter().filter_map(owner).max())
     }
 
-    /// Since when the last owner has stored catalogs, in milliseconds since the Unix epoch; `None` if that is `cluster`.
-    /// A restored cluster stores its first catalog just before it accepts writes.
+    /// Whether another cluster than `cluster` has stored the newest catalogs, and so may accept writes.
+    /// A restored cluster stores its first catalog shortly before it accepts writes.
     ///
     /// # Errors
     /// [`Error::ObjectStore`].
-    pub async fn successor_serves_since_ms(&self, cluster: ClusterId) -> Result<Option<i64>, Error> {
+    pub async fn has_open_successor(&self, cluster: ClusterId) -> Result<bool, Error> {
         let successor = self.owner_of_stored_catalogs().await?.filter(|owner| owner.cluster != cluster);
-        let Some(successor) = successor else { return Ok(None) };
-        Ok(self.unchecked().stored_catalogs(successor).await?.first().map(|(_, stored_at_ms)| *stored_at_ms))
+        let Some(successor) = successor else { return Ok(false) };
+        Ok(!self.unchecked().stored_catalogs(successor).await?.is_empty())
     }
 
     /// The oldest comes first.

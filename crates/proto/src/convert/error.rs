@@ -26,7 +26,8 @@ pub fn status_of(error: &Error) -> Status {
         ErrorKind::Forbidden => Code::PermissionDenied,
         ErrorKind::Overloaded | ErrorKind::LimitExceeded => Code::ResourceExhausted,
         ErrorKind::Unavailable => Code::Unavailable,
-        ErrorKind::Unknown => Code::DeadlineExceeded,
+        ErrorKind::Unknown if error.is_timeout() => Code::DeadlineExceeded,
+        ErrorKind::Unknown => Code::Unknown,
         ErrorKind::Corrupt => Code::DataLoss,
         ErrorKind::Internal => Code::Internal,
     };
@@ -89,6 +90,12 @@ pub fn never_connected(status: &Status) -> bool {
 
 fn is_limit(status: &Status) -> bool {
     status.metadata().get(KIND).is_some_and(|kind| kind.as_bytes() == LIMIT_EXCEEDED.as_bytes())
+}
+
+/// Whether the machine has answered that no process listens there.
+pub fn is_connection_refused(status: &Status) -> bool {
+    let mut causes = std::iter::successors(std::error::Error::source(status), |error| error.source());
+    causes.any(|it| it.downcast_ref::<std::io::Error>().is_some_and(|it| it.kind() == std::io::ErrorKind::ConnectionRefused))
 }
 
 /// The code of a kind in batch errors and on the command line.

@@ -72,6 +72,11 @@ impl GuardedQueryService {
         Arc::clone(&self.inner.catalog.borrow())
     }
 
+    /// A client of the nodes, with the credentials of this process.
+    pub fn cluster_client(&self) -> granary_shard_client::ClusterClient {
+        granary_shard_client::ClusterClient::new(&self.inner.runtime, self.inner.catalog.clone())
+    }
+
     /// Returns one of Granary's own objects in the warehouse, which all query services share. If the object does not
     /// exist, it is created with `content`.
     ///

@@ -111,7 +111,8 @@ impl<'a> BatchAccess<'a> {
     fn add(&mut self, command: &'a Command) -> Result<(), Error> {
         indirect_access::authorize(self.access.caller, self.access.catalog, command)?;
         match command {
-            Command::CreateFeatureGroup(internal::CreateGroup { request: Some(it), resolved_uri, .. }) => {
+            Command::CreateFeatureGroup(create @ internal::CreateGroup { request: Some(it), resolved_uri, .. }) => {
+                super::feature_groups::check_offline_key(self.access.catalog, create)?;
                 self.router.authorize_location(resolved_uri)?;
                 self.new_groups.insert(it.name.clone(), it.tags.clone().into_iter().collect());
                 self.on_group(

@@ -36,6 +36,25 @@ pub(crate) struct MetaResponse {
     pub(crate) is_retry: bool,
 }
 
+fn offline_key(create: &CreateGroup) -> Option<&str> {
+    Some(create.request.as_ref()?.offline.as_ref()?.kms_key_id.as_str()).filter(|key| !key.is_empty())
+}
+
+/// Refuses a KMS key for the offline store unless the warehouse is on S3, where it takes effect.
+pub(super) fn check_offline_key(catalog: &CatalogView, create: &CreateGroup) -> Result<(), Error> {
+    match offline_key(create).map(|_| catalog.warehouse.as_ref()) {
+        Some(None) => {
+            let message = "the offline store's KmsKeyId needs a warehouse on S3, and no compactor has run yet";
+            Err(Error::new(ErrorKind::Unavailable, message))
+        }
+        Some(Some(warehouse)) if !warehouse.location.starts_with("s3") => Err(Error::invalid(
+            "the offline store is not on S3, so its KmsKeyId would encrypt nothing: leave it out, and encrypt the \
+             volume or the bucket",
+        )),
+        _ => Ok(()),
+    }
+}
+
 impl Router {
     /// Creates a feature group and returns it once this router's own catalog shows it, so that a put that follows
     /// finds it.
@@ -96,6 +115,10 @@ impl Router {
         resolve_offline(&mut create, &self.offline_defaults())?;
         check_new(&create)?;
         self.authorize_location(&create.resolved_uri)?;
+        if offline_key(&create).is_some() {
+            self.sync_catalog(None).await?;
+            check_offline_key(&self.context.view(), &create)?;
+        }
         let response = self.propose(Command::CreateFeatureGroup(create), deadline).await?;
         match response.reply {
             Reply::FeatureGroup(group) => {
@@ -235,7 +258,7 @@ impl Router {
                 let is_final = error.is_final();
                 last = error.into_error();
                 if is_final {
-                    return Err(final_error(last, may_have_run));
+                    return Err(final_error(last, may_have_run, false));
                 }
             }
             let Some(pause) = attempts.next_pause(runtime, deadline) else {

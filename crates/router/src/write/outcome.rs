@@ -190,11 +190,14 @@ fn cannot_keep_features(status: Status, newer_event_time: &str) -> AttemptError 
 }
 
 /// The error of a write that ends. If a response was lost, a later refusal does not mean that nothing was changed.
-pub(crate) fn final_error(error: Error, may_have_run: bool) -> Error {
+pub(crate) fn final_error(error: Error, may_have_run: bool, is_out_of_time: bool) -> Error {
     let says_nothing_changed = !matches!(error.kind, ErrorKind::Unknown | ErrorKind::Corrupt | ErrorKind::Internal);
     if may_have_run && says_nothing_changed {
         let reason = if is_read_only(&error) { READ_ONLY } else { error.message.as_str() };
-        return Error::new(ErrorKind::Unknown, format!("the write may have been applied: {reason}"));
+        return match is_out_of_time {
+            true => Error::new(ErrorKind::Unknown, format!("the write may have been applied: {reason}")),
+            false => Error::outcome_unknown(reason),
+        };
     }
     error
 }

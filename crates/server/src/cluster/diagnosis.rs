@@ -1,6 +1,7 @@
 //! Finds out what is wrong with a cluster, what to do about it, and whether a node may be stopped.
 
 mod encryption;
+mod reach;
 mod requests;
 mod routers;
 mod sources;
@@ -8,7 +9,7 @@ mod sources;
 use std::collections::{BTreeMap, BTreeSet};
 
 use granary_catalog::CATALOG_BYTES_MAX;
-use granary_proto::internal::{ReplicaStatus, RestorePhase};
+use granary_proto::internal::{ProcessReport, ReplicaStatus, RestorePhase};
 use granary_types::{Error, ErrorKind, NodeId, ShardId, outage};
 use prost::Message;
 
@@ -75,6 +76,9 @@ impl ClusterState {
     pub fn problems(&self) -> Vec<Problem> {
         let groups = self.groups();
         let mut problems = self.restore_problem().map_or_else(|| self.identity_problems(), |problem| vec![problem]);
+        let out_of_reach = self.reach_problem(&groups);
+        let sees_majority = out_of_reach.is_none();
+        problems.extend(out_of_reach);
         problems.extend(groups.iter().filter_map(|group| self.group_problem(group)));
         problems.extend(self.nodes.iter().filter(|node| !self.is_drained(node.id)).filter_map(node_problem));
         problems.extend(self.nodes.iter().filter_map(|node| self.partition_problem(&groups, node.id)));
@@ -89,8 +93,12 @@ impl ClusterState {
             problems.extend(group.members.iter().filter_map(|node| self.replica_problem(group, *node)));
         }
         problems.extend(self.process_problems());
-        problems.extend(self.missing_role_problems());
-        problems.extend(self.silent_router_problem());
+        // Otherwise these processes may run, and report to the other nodes.
+        if sees_majority {
+            problems.extend(self.missing_role_problems());
+            problems.extend(self.silent_router_problem());
+        }
+        problems.extend(self.replica_count_problem(&groups));
         problems.extend(self.offline_problems());
         problems.extend(self.source_problems());
         problems.extend(self.machine_problems());
@@ -98,6 +106,25 @@ impl ClusterState {
         problems.extend(self.encryption_problem());
         problems.extend(self.catalog_problem());
         problems
+    }
+
+    fn replica_count_problem(&self, groups: &[Group]) -> Option<Problem> {
+        let wanted = self.nodes.iter().map(|node| node.configured_replicas as usize).max()?;
+        let fewest = groups.iter().min_by_key(|group| group.members.len()).filter(|it| it.members.len() < wanted)?;
+        let what = format!("{} has {} of the {wanted} replicas that cluster.replicas asks for", fewest.name(), fewest.members.len());
+        let usable = self.nodes.iter().filter(|node| !self.membership().draining_nodes.contains(&node.id)).count();
+        let action = match usable < wanted {
+            true => "add nodes, which get the missing replicas; or set cluster.replicas lower for all nodes",
+            false => "wait while the replicas are added: `granary cluster moves` shows the progress",
+        };
+        Some(Problem::new(what, action))
+    }
+
+    /// The node that leads a shard and is in contact with its majority.
+    pub fn leader_of(&self, shard: u32) -> Option<u64> {
+        let group = self.groups().into_iter().find(|group| group.shard == shard)?;
+        let leaders = group.members.iter().filter_map(|node| Some((self.replica(&group, *node).filter(|it| leads(it))?.term, *node)));
+        leaders.max().map(|(_, node)| node).filter(|_| self.may_have_majority(&group))
     }
 
     fn catalog_problem(&self) -> Option<Problem> {
@@ -201,7 +228,10 @@ impl ClusterState {
     fn process_problems(&self) -> Vec<Problem> {
         let mut processes = BTreeMap::<_, BTreeSet<_>>::new();
         for report in &self.processes {
-            for problem in &report.problems {
+            let is_successor = |it: &ProcessReport| {
+                (&it.role, &it.name) == (&report.role, &report.name) && it.uptime_ms + it.age_ms < report.age_ms
+            };
+            for problem in report.problems.iter().filter(|_| !self.processes.iter().any(is_successor)) {
                 processes
                     .entry((&problem.what, &problem.action))
                     .or_default()
@@ -239,7 +269,7 @@ impl ClusterState {
         let (what, action) = match recovery.phase() {
             RestorePhase::Awaited => ("the cluster is empty, and waits for its restore", "run `granary restore`"),
             RestorePhase::Done if self.is_fenced() => (
-                "a restore has replaced this cluster: it refuses writes, and 15 minutes after that restore also reads",
+                "a restore has replaced this cluster: it refuses writes, and also reads once the new cluster accepts writes",
                 "send the clients to the new cluster; `granary backup salvage` lists the writes that it lacks",
             ),
             RestorePhase::Done if is_frozen => (
@@ -373,6 +403,9 @@ impl ClusterState {
         let running: Vec<_> = group.members.iter().filter_map(|node| self.replica(group, *node)).collect();
         let (name, all) = (group.name(), group.members.len());
         if running.len() < group.majority() {
+            if self.may_have_majority(group) {
+                return None;
+            }
             let what = format!("{name} has no majority: {} of {all} replicas run", running.len());
             return Some(Problem::new(what, if self.has_lost_meta_group() { LOST_META_GROUP } else { LOST_SHARDS }));
         }
@@ -449,7 +482,7 @@ fn table_problem(line: &str) -> Problem {
 
 #[cfg(test)]
 mod tests {
-    use granary_proto::internal::{BackupReport, Catalog, ProcessReport, ReplicaInfo, ShardInfo};
+    use granary_proto::internal::{BackupReport, Catalog, ReplicaInfo, ShardInfo};
     use granary_types::{Error, ErrorKind};
 
     use super::*;
@@ -472,6 +505,8 @@ mod tests {
             address: format!("node-{id}:7461"),
             report: NodeReport::Replicas(vec![replica(META, id), replica(1, id)]),
             memory_bytes: (0, 0),
+            is_silent: false,
+            configured_replicas: 3,
             calling_clusters: Vec::new(),
             warehouses: Vec::new(),
         };
@@ -528,6 +563,27 @@ mod tests {
         );
         assert!(state.reasons_not_to_stop(3).is_empty(), "it does not serve anyway");
         assert!(state.reasons_not_to_stop(4).is_empty(), "it has no replicas");
+    }
+
+    #[test]
+    fn silent_nodes_are_no_reason_for_a_restore() {
+        let mut state = healthy();
+        cut_off(&mut state, 1);
+        for node in [2, 3] {
+            fail(&mut state, node);
+            state.nodes[node - 1].is_silent = true;
+        }
+        let text = format!("{:?}", state.problems());
+        assert!(problems(&state)[0].starts_with("nodes 2 and 3 cannot be reached from here"), "{text}");
+        assert!(["no majority", "salvage", "granary restore"].iter().all(|word| !text.contains(word)), "{text}");
+        assert_eq!(state.leader_of(1), None);
+    }
+
+    #[test]
+    fn too_few_replicas_are_a_problem() {
+        let mut state = healthy();
+        state.catalog.shards[0].replicas.truncate(1);
+        assert_eq!(problems(&state), ["shard 1 has 1 of the 3 replicas that cluster.replicas asks for"]);
     }
 
     #[test]

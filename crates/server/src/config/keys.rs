@@ -90,8 +90,8 @@ keys! {
             "Number of shards of a new cluster, 1 to 1024. Only a restore changes it. Defaults to 12, which suits 3 \
              to 12 nodes, and to 3 under `granary dev`.",
         replicas: u32 = 3 =>
-            "Replicas of each shard: 1, 3, 5 or 7. If there are fewer seeds, each shard has one replica for each \
-             seed.",
+            "Replicas of each shard: 1, 3, 5 or 7. With fewer nodes, shards gain replicas as nodes join. They \
+             never lose any for a lower value. Give all nodes the same value.",
         restore: bool = false =>
             "Whether a new cluster serves nothing until `granary restore` has filled it. Give all seeds the same value. \
              It has no effect on a cluster that exists.",

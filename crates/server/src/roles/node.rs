@@ -54,6 +54,8 @@ pub(super) async fn run(config: Config, runtime: Runtime) -> anyhow::Result<()> 
     security.access.follow(node.catalog());
     key_uses::start(&runtime, &security.access, &security.reporter, node.catalog());
     security.reporter.add_views(&node);
+    let id = node.id();
+    security.reporter.add(move |report| report.name = format!("{id} on {}", report.name));
     security.reporter.start("node", &runtime, node.catalog());
     let node = started.get_or_init(|| node);
     let stopped = wait_for_stop(&runtime).await;

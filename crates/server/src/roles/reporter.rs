@@ -47,6 +47,8 @@ pub(crate) struct Reporter {
     report_now: Arc<Notify>,
     /// How many of the last reports no node has received.
     lost_reports: watch::Sender<u32>,
+    /// For the public port of a router: whether it is cut off from the majority. It is set again twice a second while that holds.
+    lacks_majority: Option<watch::Receiver<bool>>,
     /// Whether a report has said that the process is stopping.
     has_announced_stop: watch::Sender<bool>,
 }
@@ -133,10 +135,25 @@ impl Reporter {
         *self.lost_reports.borrow() >= CUT_OFF_AFTER_REPORTS
     }
 
-    /// Waits until a further report has reached no node, so that clients should try another router.
+    pub(super) fn send_clients_away_while(&mut self, lacks_majority: watch::Receiver<bool>) {
+        self.lacks_majority = Some(lacks_majority);
+    }
+
+    /// Waits until a further report has reached no node, or the majority is found missing again, so that clients should try
+    /// another router.
     pub(super) async fn clients_should_leave(&self) {
-        let mut lost = self.lost_reports.subscribe();
-        while lost.changed().await.is_ok() && *lost.borrow() < DISCONNECT_AFTER_REPORTS {}
+        let (mut lost, lacks_majority) = (self.lost_reports.subscribe(), self.lacks_majority.clone());
+        let reaches_none = async { while lost.changed().await.is_ok() && *lost.borrow() < DISCONNECT_AFTER_REPORTS {} };
+        let reaches_few = async {
+            let mut lacks = lacks_majority?;
+            lacks.mark_unchanged();
+            while !lacks.changed().await.map(|()| *lacks.borrow()).ok()? {}
+            Some(())
+        };
+        tokio::select! {
+            () = reaches_none => {}
+            Some(()) = reaches_few => {}
+        }
     }
 
     /// Tells the nodes that the process stops on purpose, so that `granary status` does not miss the process.

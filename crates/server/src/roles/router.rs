@@ -26,9 +26,15 @@ pub(super) async fn run(config: Config, runtime: Runtime) -> anyhow::Result<()> 
     let router = granary_router::Router::new(runtime.clone(), catalog, settings, &registry);
     security.reporter.add_router(&router);
     let (ready, access, reporter) = (router.clone(), security.access.clone(), security.reporter.clone());
+    let is_cut_off = router.watch_reach();
+    listener.reporter.send_clients_away_while(is_cut_off.clone());
     let readiness = signals.readiness(move || {
         ready.ready().and(access.ready()).map_err(|error| error.to_string())?;
-        if reporter.is_cut_off() { Err("the router reaches no node".to_owned()) } else { Ok(()) }
+        match (reporter.is_cut_off(), *is_cut_off.borrow()) {
+            (true, _) => Err("the router reaches no node".to_owned()),
+            (_, true) => Err("the router reaches no majority of the nodes".to_owned()),
+            _ => Ok(()),
+        }
     });
     let api = granary_api::Api::new(router, parts.api(), registry, readiness).with_policies(security.access);
     let health = api.health();

@@ -52,7 +52,7 @@ impl<'a> ServiceSettings<'a> {
         settings.wrapping_keys = self.wrapping_keys();
         settings.allows_unencrypted = self.config.encryption.allow_unencrypted;
         settings.shards = cluster.shards.unwrap_or(DEFAULT_SHARDS);
-        settings.replicas = cluster.replicas.min(u32::try_from(settings.seeds.len()).unwrap_or(u32::MAX));
+        settings.replicas = cluster.replicas;
         settings.awaits_restore = cluster.restore;
         settings.zone = node.zone.clone().unwrap_or_default();
         settings.node_lost_after = cluster.node_lost_after;

@@ -21,6 +21,7 @@ kind: StatefulSet
 metadata:
   {{- include "granary.metadata" (list . "node" $name) | nindent 2 }}
   annotations:
+    granary/router-service: {{ include "granary.fullname" . }}
     granary/node-count: {{ quote $nodes.count }}
     granary/volume-size: {{ quote $nodes.storage.size }}
     granary/revision: {{ quote .Release.Revision }}

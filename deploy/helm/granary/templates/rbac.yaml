@@ -19,6 +19,7 @@ metadata: {{- include "granary.metadata" (list . "controller") | nindent 2 }}
 rules:
   - {apiGroups: [apps], resources: [statefulsets], resourceNames: [{{ include "granary.nodes" . }}], verbs: [get, patch]}
   - {apiGroups: [policy], resources: [poddisruptionbudgets], resourceNames: [{{ include "granary.nodes" . }}], verbs: [get, patch]}
+  - {apiGroups: [""], resources: [services], resourceNames: [{{ $name }}], verbs: [get, patch]}
   - {apiGroups: [""], resources: [pods], verbs: [list, delete]}
   - {apiGroups: [""], resources: [pods/eviction], verbs: [create]}
   - {apiGroups: [""], resources: [persistentvolumeclaims], verbs: [list, patch]}

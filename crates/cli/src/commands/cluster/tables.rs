@@ -82,7 +82,7 @@ pub(super) fn to_json(cluster: &ClusterDescription) -> serde_json::Value {
     };
     let moving = |it: &MoveDescription| {
         json!({
-            "move": optional(it.id), "shard": it.shard, "from_node": it.from_node, "to_node": optional(it.to_node),
+            "move": optional(it.id), "shard": it.shard, "from_node": optional(it.from_node), "to_node": optional(it.to_node),
             "reason": it.reason, "state": it.state,
         })
     };

@@ -1,7 +1,6 @@
 //! Creates the console, and reports the state of the cluster to it.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use granary_console::{ClusterReport, Console, NodeSummary};
 use granary_jobs::JobService;
@@ -9,11 +8,9 @@ use granary_query::GuardedQueryService;
 use granary_router::GuardedRouter;
 
 use crate::channels::Options;
-use crate::cluster::{ClusterState, NodeReport, NodeStatus};
+use crate::cluster::{ClusterState, NodeReport, NodeStatus, STATUS_TIMEOUT};
 use crate::roles::security::Security;
 
-/// How long a node may take to report its status.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The routes of the console of the cluster that has these nodes.
 pub(crate) fn routes(
@@ -47,7 +44,9 @@ fn report(state: ClusterState) -> ClusterReport {
         memory_bytes: node.memory_bytes,
         reasons_not_to_stop: state.reasons_not_to_stop(node.id),
     };
+    let shards = state.catalog.shards.iter().map(|shard| shard.id).chain([0]);
     ClusterReport {
+        leaders: shards.filter_map(|shard| Some((shard, state.leader_of(shard)?))).collect(),
         problems: state.problems().into_iter().map(|problem| (problem.what, problem.action)).collect(),
         nodes: state
             .nodes

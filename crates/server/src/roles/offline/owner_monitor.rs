@@ -2,7 +2,7 @@
 //!
 //! The catalog has the URL of the first warehouse that was used, and a token that is stored there. In a second warehouse, or in
 //! an old copy, a load or a purge would seem to succeed. A cluster whose warehouse a restore has taken is made read-only,
-//! and later refuses reads too.
+//! and refuses reads too before the restored cluster accepts writes.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,7 +27,7 @@ use super::store_health::StoreHealth;
 use crate::metrics::register_warehouse_refused;
 
 /// How often the owner of the warehouse is read, and reported to the nodes.
-pub const INTERVAL: Duration = Duration::from_secs(5);
+pub const INTERVAL: Duration = granary_offline_store::OWNER_CHECK_INTERVAL;
 /// The pause after a report that no node has received.
 const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -36,8 +36,6 @@ const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
 const SLOW_CHECK: Duration = Duration::from_secs(10);
 /// A read that the store has refused is reported for so long, even if the store allows the checks.
 const REFUSED_READ_REPORTED_FOR: Duration = Duration::from_secs(15);
-/// For so long after the end of a restore the old cluster still serves reads, so that its clients can be moved.
-const READ_GRACE_MS: i64 = 15 * 60 * 1_000;
 
 /// Checks the owner of a process's warehouse again and again, and tells the nodes for `granary status`.
 pub(crate) struct OwnerMonitor {
@@ -122,7 +120,10 @@ impl OwnerMonitor {
             // The next round repeats the calls that fail.
             let _ = timeout_at(next_check, Box::pin(self.enforce_fence(&client))).await;
             self.runtime.sleep(RETRY_INTERVAL).await;
-            let _ = timeout_at(next_check, self.catalog.wait_for(|view| view.is_restoring_all() != is_restoring)).await;
+            // A restore gives a fenced cluster only a moment to stop its reads.
+            if !is_fenced || client.catalog().recovery().fence() == Fence::All {
+                let _ = timeout_at(next_check, self.catalog.wait_for(|it| it.is_restoring_all() != is_restoring)).await;
+            }
             self.check().await;
         }
     }
@@ -141,9 +142,7 @@ impl OwnerMonitor {
         let catalog = client.catalog();
         let recorded = catalog.recovery().fence();
         let wanted = if self.is_fenced && recorded != Fence::All {
-            let since_ms = self.warehouse.successor_serves_since_ms(catalog.cluster).await?;
-            let now_ms = self.runtime.now_millis().cast_signed();
-            if since_ms.is_some_and(|ms| now_ms >= ms + READ_GRACE_MS) { Fence::All } else { Fence::Writes }
+            if self.warehouse.has_open_successor(catalog.cluster).await? { Fence::All } else { Fence::Writes }
         } else if recorded != Fence::None && self.warehouse.owner().is_ok() {
             // This process may only be the last to learn of the fence.
             let is_owner = self.warehouse.read_owner().await?.is_some_and(|owner| owner.cluster == catalog.cluster);
