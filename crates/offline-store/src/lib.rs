@@ -95,6 +95,7 @@ pub use table_file::{expiry_micros, ttl_of};
 pub use time_travel::{AsOf, TableVersion};
 pub use updates::Updates;
 pub use vacuum::VacuumPlan;
+pub use warehouse::aws_settings::with_aws_defaults;
 pub use warehouse::bucket::open_bucket;
 pub use warehouse::owner::{Claim, Owner, RecordedWitnesses};
 pub use warehouse::{Warehouse, open_delta_table};

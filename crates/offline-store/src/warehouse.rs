@@ -1,11 +1,13 @@
 //! The warehouse: the root of the offline store, which is a bucket, or a directory in a bucket or on a local disk.
 
+pub(crate) mod aws_settings;
 mod backup_store;
 pub(crate) mod bucket;
 mod drop_table;
 pub(crate) mod durable_local;
 pub(crate) mod import_memory;
 mod kms;
+mod long_transfers;
 mod owned_store;
 pub(crate) mod owner;
 mod read_only_store;
@@ -194,8 +196,9 @@ impl Warehouse {
         let wrong = |reason: String| Error::Location { location: url.to_owned(), reason };
         let root = Url::parse(url).map_err(|error| wrong(error.to_string()))?;
         check_secrets(&root)?;
-        if root.to_file_path().is_err() && !BUCKET_SCHEMES.contains(&root.scheme()) {
-            return Err(wrong("is neither file:///path nor in a bucket".to_owned()));
+        let is_directory = url.starts_with("file:///") && root.path() != "/";
+        if !(is_directory || BUCKET_SCHEMES.contains(&root.scheme()) && root.has_host()) {
+            return Err(wrong("is neither file:///path nor a bucket of s3://, gs:// or az://".to_owned()));
         }
         Ok(root.as_str().trim_end_matches('/').to_owned())
     }

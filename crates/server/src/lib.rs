@@ -25,5 +25,6 @@ pub mod key_file;
 pub mod launch;
 mod memory;
 mod metrics;
+mod private_files;
 pub mod roles;
 mod telemetry;

@@ -42,6 +42,7 @@ use crate::config::Config;
 
 /// Runs a role until the process is asked to stop.
 pub(crate) async fn run(role: Role, config: Config, runtime: Runtime) -> anyhow::Result<()> {
+    crate::private_files::create_privately();
     match role {
         Role::Dev(args) => {
             let options = dev::Options { nodes: args.size.nodes, flush_on_wait: args.flush_on_wait };

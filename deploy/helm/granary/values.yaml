@@ -1,5 +1,8 @@
 # docs/operations/kubernetes.md explains how to use these values.
 
+# Runs without a bucket: one pod of SeaweedFS then has the only copy of the history and the backup. NOT FOR PRODUCTION.
+trial: false
+
 # The prefix of all names. Defaults to the release's name, with "-granary" unless it has that word.
 fullnameOverride: ""
 clusterDomain: cluster.local
@@ -103,14 +106,15 @@ controller:
     limits: {memory: 256Mi}
 
 objectStore:
-  # Such as s3://bucket/prefix. Choose it before the installation: the history is not moved.
+  # Such as s3://bucket/prefix, gs://… or az://…; needed unless `trial`. Choose it before the installation: the history is not moved.
   url: ""
   region: us-east-1
   # For an S3 service other than Amazon's.
   endpoint: ""
-  # A secret with AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY. Without it, the service accounts need the permissions.
+  # A secret with variables such as AWS_ACCESS_KEY_ID, GOOGLE_SERVICE_ACCOUNT_KEY or AZURE_STORAGE_ACCOUNT_KEY.
+  # Without it, the service accounts need the permissions.
   existingSecret: ""
-  # Without `url`, one pod of SeaweedFS has the only copy of the history. NOT FOR PRODUCTION.
+  # The object store of a `trial`.
   bundled:
     image: docker.io/chrislusf/seaweedfs:4.18
     storage: {className: "", size: 20Gi}
@@ -170,7 +174,7 @@ auth:
   existingSecret: ""
   # Principals, or `role:` and a role, that may do everything.
   administrators: [admin]
-  # Accepts the tokens of Kubernetes's service accounts. Until a policy is put, every pod may then read and write.
+  # Accepts the tokens of Kubernetes's service accounts.
   serviceAccounts:
     enabled: false
     # `kubectl get --raw /.well-known/openid-configuration` shows it.
@@ -180,20 +184,26 @@ auth:
   issuers: {}
 
 tls:
-  enabled: false
-  # `permissive` also accepts plain text, while a running cluster is moved to TLS.
-  mode: required
-  # A secret with tls.crt, tls.key and ca.crt. Without it, cert-manager issues the certificate.
+  enabled: true
+  # `required`, or `permissive`, which also accepts plain text. Defaults to `required`, except that a release which has
+  # accepted plain text stays permissive until you set this.
+  mode: ""
+  # A secret with tls.crt, tls.key and ca.crt. Without it, cert-manager issues the certificate if it is installed, and
+  # otherwise the chart creates one for ten years. Tools that use `helm template` need one of the first two.
   existingSecret: ""
   certManager:
     # Defaults to a CA of this release. Whoever else can use the issuer can read and write everything.
     issuerRef: {}
-    # Names by which clients call Granary, besides those of the services.
+    # Names by which clients call Granary, besides those of the services; also for the chart's own certificate.
     dnsNames: []
     duration: 2160h
 
 networkPolicy:
-  # Lets only Granary's pods reach the nodes and the bundled object store.
+  # Lets only Granary's pods, and `peers`, reach the nodes and the bundled object store.
+  restrictPeers: true
+  # Other pods that call the nodes directly, such as those with the Rust client.
+  peers: []
+  # Also restricts all other ports, to `clients` and `scrapers`.
   enabled: false
   # Who may reach routers and query services. By default the pods of this namespace.
   clients: [{podSelector: {}}]

@@ -10,7 +10,9 @@ use object_store::gcp::GoogleCloudStorageBuilder;
 use object_store::{BackoffConfig, Error, ObjectStore, ObjectStoreScheme, Result, RetryConfig};
 use url::Url;
 
+use super::aws_settings::with_aws_defaults;
 use super::kms::KmsClients;
+use super::long_transfers::LongTransfers;
 
 /// The prefixes of environment variables that configure a bucket. The object store itself accepts shorter names, but a
 /// `TOKEN` or `BUCKET` in the environment may mean something else.
@@ -53,12 +55,12 @@ pub(super) fn open(url: &Url, options: BTreeMap<String, String>) -> Result<Bucke
     let without_kms = |store: Arc<dyn ObjectStore>| Bucket { store, kms: None };
     Ok(match ObjectStoreScheme::parse(url)?.0 {
         ObjectStoreScheme::AmazonS3 => {
-            let builder = configured!(AmazonS3Builder);
+            let builder = with_aws_defaults(configured!(AmazonS3Builder));
             let store = builder.clone().build()?;
-            Bucket { kms: Some(KmsClients::new(builder, &store)), store: Arc::new(store) }
+            Bucket { kms: Some(KmsClients::new(builder, &store)), store: LongTransfers::over(store) }
         }
-        ObjectStoreScheme::GoogleCloudStorage => without_kms(Arc::new(configured!(GoogleCloudStorageBuilder).build()?)),
-        ObjectStoreScheme::MicrosoftAzure => without_kms(Arc::new(configured!(MicrosoftAzureBuilder).build()?)),
+        ObjectStoreScheme::GoogleCloudStorage => without_kms(LongTransfers::over(configured!(GoogleCloudStorageBuilder).build()?)),
+        ObjectStoreScheme::MicrosoftAzure => without_kms(LongTransfers::over(configured!(MicrosoftAzureBuilder).build()?)),
         _ => return Err(Error::NotSupported { source: "neither a directory nor a bucket that is known".into() }),
     })
 }

@@ -9,6 +9,8 @@ use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::client::{HttpClient, HttpConnector, ReqwestConnector};
 use object_store::{ClientOptions, ObjectStore, Result};
 
+use super::long_transfers::LongTransfers;
+
 /// Builds the client for a key.
 pub(super) struct KmsClients(AmazonS3Builder);
 
@@ -23,7 +25,7 @@ impl KmsClients {
     /// # Errors
     /// If the key cannot be the value of a header.
     pub(super) fn client(&self, key: &str) -> Result<Arc<dyn ObjectStore>> {
-        Ok(Arc::new(self.0.clone().with_sse_kms_encryption(key).build()?))
+        Ok(LongTransfers::over(self.0.clone().with_sse_kms_encryption(key).build()?))
     }
 }
 

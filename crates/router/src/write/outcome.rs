@@ -265,9 +265,10 @@ mod tests {
     #[test]
     fn a_refusal_after_a_lost_response_is_unknown() {
         let refusal = Error::new(ErrorKind::Overloaded, "full");
-        assert_eq!(final_error(refusal.clone(), false), refusal);
-        assert_eq!(final_error(refusal, true).kind, ErrorKind::Unknown);
-        let frozen = final_error(read_only_error(), true);
+        assert_eq!(final_error(refusal.clone(), false, false), refusal);
+        let [late, early] = [true, false].map(|is_late| final_error(refusal.clone(), true, is_late));
+        assert!(late.is_timeout() && !early.is_timeout() && early.kind == ErrorKind::Unknown);
+        let frozen = final_error(read_only_error(), true, false);
         assert!(is_read_only(&frozen) && !frozen.message.contains("nothing"));
     }
 }

@@ -246,13 +246,13 @@ keys! {
     /// The object store that holds the offline store.
     object_store: ObjectStore if "offline" {
         url: Option<String> = None =>
-            "URL of the offline store: file:///absolute/path or s3://bucket/prefix. Defaults to a directory in \
-             `node.data_dir`.",
+            "URL of the offline store: file:///absolute/path, or s3://, gs:// or az:// with a bucket and a prefix. \
+             Defaults to a directory in `node.data_dir`.",
         s3_endpoint: Option<String> = None =>
             "URL of an S3 service other than Amazon's, such as http://127.0.0.1:9000.",
         s3_region: Option<String> = None => "Region of the bucket. Defaults to AWS_REGION.",
         s3_access_key_id: Option<SecretRef> = None =>
-            "Reference to the access key, env:NAME or file:/path. Defaults to the usual AWS variables.",
+            "Reference to the access key, env:NAME or file:/path. Defaults to AWS's chain of credentials.",
         s3_secret_access_key: Option<SecretRef> = None => "Reference to the secret key.",
         s3_allow_http: bool = false => "Whether the endpoint may use plain HTTP.",
         s3_virtual_hosted: bool = false => "Whether the bucket is part of the host name.",

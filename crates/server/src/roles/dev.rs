@@ -151,6 +151,7 @@ impl Cluster {
     ) -> anyhow::Result<Self> {
         let (nodes, data_dir) = (options.nodes, config.node.data_dir.clone());
         fs::create_dir_all(&data_dir).with_context(|| format!("create data directory {}", data_dir.display()))?;
+        crate::private_files::protect(&data_dir).context("make the data directory private")?;
         let registry = telemetry::registry(&runtime)?;
         let runtime = telemetry::traces::attach(config, runtime, &registry)?;
         let security = Security::start(config, &runtime, &registry, Some(AccessKey::generate(CLUSTER, &[])?)).await?;
@@ -165,14 +166,16 @@ impl Cluster {
 
         let starts = addresses.iter().zip(listeners).enumerate().map(|(index, (address, listener))| {
             let number = index + 1;
-            let mut settings =
-                node_parts.node(data_dir.join(format!("node-{number}")), address.clone(), addresses.clone());
+            let directory = data_dir.join(format!("node-{number}"));
+            let mut settings = node_parts.node(directory.clone(), address.clone(), addresses.clone());
             settings.shards = config.cluster.shards.unwrap_or(DEFAULT_SHARDS);
+            settings.replicas = settings.replicas.min(nodes);
             // The process would never become ready. A clone can fill its empty cluster anyway.
             settings.awaits_restore = false;
             // The nodes stop after the other services, which need them to complete their requests.
             let (runtime, registry) = (runtime.with_separate_shutdown(), registry.clone());
             async move {
+                crate::private_files::protect_all(&directory).context("make the data directory private")?;
                 let node_registry = node_registry(&registry, number)?;
                 anyhow::Ok(Arc::new(Node::start(settings, &runtime, listener, &node_registry).await?))
             }

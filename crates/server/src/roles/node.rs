@@ -12,7 +12,7 @@ use super::service_settings::ServiceSettings;
 use super::{advertise, key_uses};
 use crate::config::Config;
 use crate::metrics::register_cluster_mismatch;
-use crate::telemetry;
+use crate::{private_files, telemetry};
 
 /// Runs a node until the process is asked to stop.
 pub(super) async fn run(config: Config, runtime: Runtime) -> anyhow::Result<()> {
@@ -51,6 +51,8 @@ pub(super) async fn run(config: Config, runtime: Runtime) -> anyhow::Result<()> 
         node = Node::start(settings, &runtime, listener, &registry) => Arc::new(node?),
         stopped = wait_for_stop(&runtime) => return stopped,
     };
+    // Only now is it certain that the directory is a node's.
+    private_files::protect_all(&config.node.data_dir).context("make the data directory private")?;
     security.access.follow(node.catalog());
     key_uses::start(&runtime, &security.access, &security.reporter, node.catalog());
     security.reporter.add_views(&node);

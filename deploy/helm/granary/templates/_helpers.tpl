@@ -73,8 +73,21 @@ The secret with the file `keys`, and two of its keys for clients: `admin-id` and
 {{ dig "tls" "peer_name" "granary-cluster" .Values.config }}
 {{- end }}
 
+{{/* `required`, `permissive`, or nothing. An upgrade never locks out the clients and the pods that have no TLS yet. */}}
+{{- define "granary.tlsMode" -}}
+{{- if .Values.tls.enabled -}}
+{{- $default := "required" -}}
+{{- with lookup "apps/v1" "Deployment" .Release.Namespace (print (include "granary.fullname" .) "-router") -}}
+{{- $required := dict "name" "GRANARY__TLS__MODE" "value" "required" -}}
+{{- if not (has $required (first .spec.template.spec.containers).env) }}{{ $default = "permissive" }}{{ end -}}
+{{- end -}}
+{{- .Values.tls.mode | default $default -}}
+{{- end -}}
+{{- end }}
+
+{{/* What all pods accept, also in the middle of an upgrade. */}}
 {{- define "granary.scheme" -}}
-{{ ternary "https" "http" .Values.tls.enabled }}
+{{ ternary "https" "http" (eq (include "granary.tlsMode" .) "required") }}
 {{- end }}
 
 {{/* The image: (list $ TAG), where the tag may be empty. */}}

@@ -64,7 +64,7 @@ tls:
   certificate: /etc/granary/tls/tls.crt
   key: /etc/granary/tls/tls.key
   ca: /etc/granary/tls/ca.crt
-  mode: {{ .Values.tls.mode }}
+  mode: {{ include "granary.tlsMode" . }}
 {{- end }}
 {{- if eq $role "router" }}
 router: {listen: "0.0.0.0:7460"}

@@ -1,6 +1,29 @@
 {{- if and .Values.tls.enabled (not .Values.tls.existingSecret) }}
 {{- $name := include "granary.fullname" . }}
 {{- $values := .Values.tls.certManager }}
+{{- /* localhost is for `kubectl port-forward`. */}}
+{{- $names := list (include "granary.peerName" .) "localhost" }}
+{{- range list $name (print $name "-query") }}
+{{- $domain := print . "." $.Release.Namespace }}
+{{- $names = concat $names (list . $domain (print $domain ".svc") (print $domain ".svc." $.Values.clusterDomain)) }}
+{{- end }}
+{{- $names = concat $names $values.dnsNames }}
+{{- $secret := lookup "v1" "Secret" .Release.Namespace (include "granary.tlsSecret" .) }}
+{{- $isOurs := dig "metadata" "annotations" "granary/generated" "" $secret }}
+{{- if not (or $values.issuerRef (and (.Capabilities.APIVersions.Has "cert-manager.io/v1") (not $isOurs))) }}
+{{- /* A hook that runs only if the secret is missing, as for the keys. The key of the root is kept nowhere. */}}
+{{- if not $secret }}
+{{- $root := genCAWithKey (print $name "-ca") 3650 (genPrivateKey "ecdsa") }}
+{{- $certificate := genSignedCertWithKey (first $names) (list "127.0.0.1") $names 3650 $root (genPrivateKey "ecdsa") }}
+apiVersion: v1
+kind: Secret
+metadata:
+  {{- include "granary.metadata" (list . "tls") | nindent 2 }}
+  annotations: {helm.sh/hook: "pre-install,pre-upgrade", granary/generated: "true"}
+type: kubernetes.io/tls
+stringData: {{ dict "tls.crt" $certificate.Cert "tls.key" $certificate.Key "ca.crt" $root.Cert | toJson }}
+{{- end }}
+{{- else }}
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata: {{- include "granary.metadata" (list . "tls") | nindent 2 }}
@@ -11,19 +34,7 @@ spec:
   privateKey: {algorithm: ECDSA, rotationPolicy: Always}
   usages: [digital signature, server auth, client auth]
   commonName: {{ include "granary.peerName" . }}
-  dnsNames:
-    - {{ include "granary.peerName" . }}
-    # For `kubectl port-forward`.
-    - localhost
-    {{- range list $name (print $name "-query") }}
-    - {{ . }}
-    - {{ . }}.{{ $.Release.Namespace }}
-    - {{ . }}.{{ $.Release.Namespace }}.svc
-    - {{ . }}.{{ $.Release.Namespace }}.svc.{{ $.Values.clusterDomain }}
-    {{- end }}
-    {{- range $values.dnsNames }}
-    - {{ quote . }}
-    {{- end }}
+  dnsNames: {{ toJson $names }}
 {{- if not $values.issuerRef }}
 ---
 apiVersion: cert-manager.io/v1
@@ -47,5 +58,6 @@ apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata: {{- include "granary.metadata" (list . "ca") | nindent 2 }}
 spec: {ca: {secretName: {{ $name }}-ca}}
+{{- end }}
 {{- end }}
 {{- end }}

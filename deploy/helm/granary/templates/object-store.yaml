@@ -1,4 +1,8 @@
 {{- if not .Values.objectStore.url }}
+{{- $volume := lookup "v1" "PersistentVolumeClaim" .Release.Namespace (print (include "granary.fullname" .) "-object-store") }}
+{{- if not (or .Values.trial $volume) }}
+{{- fail "set objectStore.url to a bucket for the history and the backup, or trial=true to keep both on one volume" }}
+{{- end }}
 {{- $store := .Values.objectStore.bundled }}
 apiVersion: v1
 kind: Service

@@ -15,7 +15,7 @@ spec:
 {{- $ingress := $values.ingress }}
 {{- range $protocol, $host := dict "http" $ingress.httpHost "grpc" $ingress.grpcHost }}
 {{- if $host }}
-{{- $backend := print (upper $protocol) (ternary "S" "" $.Values.tls.enabled) }}
+{{- $backend := print (upper $protocol) (ternary "S" "" (eq (include "granary.scheme" $) "https")) }}
 ---
 apiVersion: networking.k8s.io/v1
 kind: Ingress

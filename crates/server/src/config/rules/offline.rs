@@ -51,14 +51,7 @@ pub(super) fn check(config: &Config, mut rule: impl FnMut(bool, String)) {
         "object_store.s3_endpoint: uses plain http, which object_store.s3_allow_http has to allow".to_owned(),
     );
     if let Some(url) = &config.object_store.url {
-        // The message does not contain the URL, because it is logged.
-        let bare = url.split('/').nth(2).is_none_or(|host| !host.contains('@'));
-        rule(
-            bare,
-            "object_store.url: must not contain credentials, set object_store.s3_access_key_id instead".to_owned(),
-        );
-        let known =
-            !bare || ["file:///", "s3://"].iter().any(|scheme| url.len() > scheme.len() && url.starts_with(scheme));
-        rule(known, format!("object_store.url: {url:?} is neither file:///path nor s3://bucket/prefix"));
+        let error = granary_offline_store::Warehouse::location_of(url).err();
+        rule(error.is_none(), format!("object_store.url: {}", error.map(|error| error.to_string()).unwrap_or_default()));
     }
 }

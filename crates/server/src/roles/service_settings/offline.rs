@@ -7,8 +7,10 @@ use anyhow::Context;
 use granary_offline_store::{Options, Warehouse};
 use granary_runtime::background_runtime;
 use tokio::runtime::{Builder, Handle, Runtime as TokioRuntime};
+use url::Url;
 
 use super::{ServiceSettings, size};
+use crate::private_files;
 
 /// More would only make the files of an optimization larger than they should be.
 const OPTIMIZE_BYTES_MAX: usize = 1 << 30;
@@ -71,7 +73,7 @@ impl ServiceSettings<'_> {
         granary_aws_compat::Settings {
             account_id: self.config.sagemaker.account_id.clone(),
             region: self.config.sagemaker.region.clone(),
-            s3_enabled: self.config.s3.enabled.unwrap_or(warehouse.is_local()),
+            s3_enabled: self.config.s3.enabled.unwrap_or(!warehouse.has_kms()),
             output_location: self.config.athena.output_location.clone(),
             queries_waiting_max: self.config.athena.max_queued as usize,
             single_process,
@@ -85,6 +87,12 @@ impl ServiceSettings<'_> {
     /// When the object store does not respond, or does not support the conditional puts that commits need.
     pub async fn warehouse(&self, data_dir: &Path) -> anyhow::Result<Arc<Warehouse>> {
         let url = self.warehouse_url(data_dir)?;
+        for url in [&url].into_iter().chain(&self.config.backup.url) {
+            if let Some(directory) = Url::parse(url).ok().and_then(|url| url.to_file_path().ok().filter(|_| url.scheme() == "file")) {
+                private_files::create_privately();
+                private_files::protect_all(&directory).with_context(|| format!("make {url} private"))?;
+            }
+        }
         let opened = Warehouse::open(&url, self.warehouse_options()?).await;
         Ok(Arc::new(opened.with_context(|| format!("open object store {url}"))?))
     }
