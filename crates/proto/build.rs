@@ -19,7 +19,7 @@ const ENCODED: [&str; 3] = ["GetRecordResponse", "BatchGetRecordResponse", "Scan
 const RAW: [&str; 2] = ["PutRecordRequest", "BatchWriteRecordRequest"];
 
 /// Messages of `granary.v1` that the command line prints as JSON, field by field.
-const SERIALIZED: [&str; 36] = [
+const SERIALIZED: [&str; 37] = [
     "AcceptDataLossResponse",
     "DefinitionChange",
     "DefinitionPlan",
@@ -53,6 +53,7 @@ const SERIALIZED: [&str; 36] = [
     "VacuumResponse",
     "ValueChange",
     "VerifyFeatureViewResponse",
+    "VerifyTableResponse",
     "ViewDifference",
     "ViewRun",
     "ViewVersion",

@@ -29,7 +29,7 @@ from .selection import (
 )
 from .table import Table
 from .times import Moment
-from .wire.jobs import OptimizeRequest, VacuumRequest
+from .wire.jobs import OptimizeRequest, VacuumRequest, VerifyTableRequest
 
 if TYPE_CHECKING:
     from typing_extensions import Unpack
@@ -336,6 +336,14 @@ class TableCalls:
         grace_ms = None if grace is None else grace // dt.timedelta(milliseconds=1)
         request = VacuumRequest(feature_group=self.name, grace_ms=grace_ms, dry_run=dry_run)
         return self._run_job("Vacuum", request, detach)
+
+    def verify_table(self, *, detach: bool = False) -> Job:
+        """Reads all files of the table, and compares them with their checksums. The outcome lists `damaged_files`.
+
+        Args:
+            detach: Returns the job at once, and not at its end.
+        """
+        return self._run_job("VerifyTable", VerifyTableRequest(feature_group=self.name), detach)
 
     def set_retention(self, retention: dt.timedelta | None, *, history_reloaded: bool = False) -> None:
         """Sets for how long after their event time rows stay in the history. Online values are not affected.

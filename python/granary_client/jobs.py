@@ -31,7 +31,7 @@ class Job:
 
     Attributes:
         id: As in `granary job show`.
-        kind: `load`, `purge`, `drop`, `revert`, `optimize` or `vacuum`; for a scheduled view `run` or `backfill`.
+        kind: `load`, `purge`, `drop`, `revert`, `optimize`, `vacuum`, `verify`, or a scheduled view's `run` or `backfill`.
         feature_group: The name of the group that it changes.
         state: `running`, `succeeded`, `failed` or `cancelled`.
         created_by: The principal; empty without authentication.

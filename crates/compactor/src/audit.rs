@@ -2,7 +2,7 @@
 //! that get no new events, and the loads, imports and purges that the catalog knows of.
 //!
 //! The auditor lists the files that a reader needs to open a table. It reads all of them only if one of those that it
-//! has read before is gone or has changed, or if there is a new checkpoint. So a table at rest costs three requests.
+//! has read before is gone or has changed, or if there is a new checkpoint. So a table at rest costs two requests.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -78,6 +78,10 @@ impl Auditor {
         let log = self.warehouse.log_segment(group).await.map_err(failed)?;
         let is_unchanged = known.as_ref().is_some_and(|known| known.log == log);
         let mut table = match known.filter(|known| log.extends(&known.log)) {
+            Some(AuditedTable { mut table, .. }) if !is_unchanged => {
+                table.refresh().await.map_err(failed)?;
+                table
+            }
             Some(known) => known.table,
             None if trim_points.is_empty() => {
                 let table = self.warehouse.existing_table(group).await.map_err(failed)?;
@@ -139,7 +143,7 @@ pub(crate) async fn open_existing(
     Err(Error::DataLoss { group: group.id, location, stream: *stream, offset: 0, trimmed: *trimmed })
 }
 
-/// Checks that the table's offsets have reached the trim points.
+/// Checks that the offsets of the loaded version have reached the trim points, which must have been read before it.
 ///
 /// # Errors
 /// [`Error::DataLoss`] if one has not, [`Error::Table`].
@@ -149,7 +153,7 @@ pub(crate) async fn check_history(
 ) -> Result<(), Error> {
     let group = table.group().id;
     let streams: Vec<StreamId> = trim_points.keys().copied().collect();
-    let offsets = table.offsets(&streams).await.map_err(|source| Error::Table { group, source })?;
+    let offsets = table.loaded_offsets(&streams).await.map_err(|source| Error::Table { group, source })?;
     for (stream, trimmed) in trim_points {
         let offset = offsets[stream];
         if offset < *trimmed {

@@ -71,6 +71,9 @@ impl BackupTask {
         self.coverage.reset(true);
         check_has_key(&self.settings.wrapping_keys, &self.client.catalog())?;
         let repository = backup_repository(&self.warehouse, &wanted.url, &wanted.kms_key_id, &self.settings)?;
+        if !wanted.url.is_empty() {
+            self.probe(&wanted).await.map_err(|error| Error::new(error.kind(), with_causes(&error)))?;
+        }
         let Self { client, settings, metrics, coverage, .. } = self;
         let archiver = Archiver::new(
             client.clone(),
@@ -95,6 +98,12 @@ impl BackupTask {
             () = self.wait_for_change() => Ok(()),
             error = self.wait_until_key_is_needed() => Err(error),
         }
+    }
+
+    /// Two compactors are only kept apart by conditional puts.
+    async fn probe(&self, backup: &BackupSettings) -> Result<(), granary_offline_store::Error> {
+        let (store, directory) = self.warehouse.backup_store(&backup.url, &backup.kms_key_id)?;
+        self.warehouse.probe_store(&*store, directory, &backup.url).await
     }
 
     /// Gives the current wrapping key to the locations that are no longer written, because purges still reach them. Returns

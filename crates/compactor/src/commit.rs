@@ -12,6 +12,7 @@ use crate::failpoint::Failpoint;
 use crate::maintenance::OptimizeTrigger;
 use crate::metrics::{Metrics, RowTimes};
 use crate::tables::refreshed;
+use crate::turns::FlushCounts;
 use crate::{Error, Settings};
 
 /// The rows of one flush for one table.
@@ -52,6 +53,7 @@ pub(crate) struct TableWriter {
     pub(crate) settings: Settings,
     pub(crate) metrics: Metrics,
     pub(crate) rewrites: Arc<OptimizeTrigger>,
+    pub(crate) flushes: FlushCounts,
 }
 
 impl TableWriter {
@@ -84,7 +86,7 @@ impl TableWriter {
         runtime.run_outside_simulation(table.evolve_schema(&batch.group)).await.map_err(failed)?;
         let last_events = batch.last_events();
         let streams: Vec<StreamId> = last_events.keys().copied().collect();
-        let committed = runtime.run_outside_simulation(table.offsets(&streams)).await.map_err(failed)?;
+        let committed = runtime.run_outside_simulation(table.loaded_offsets(&streams)).await.map_err(failed)?;
         let mut rows = batch.rows;
         rows.retain(|row| row.sequence > committed[&row.stream]);
         if !rows.is_empty() {

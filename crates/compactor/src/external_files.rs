@@ -1,8 +1,8 @@
 //! Imports files that other programs wrote into the directories of feature groups' tables.
 //!
 //! To list a directory may take long. The importer therefore runs next to the flushes, with table handles of its own,
-//! and delays nothing. It scans one group at a time, and all of them once in an interval. Only a table with
-//! very many files is scanned less often.
+//! and delays nothing. It scans one group at a time, and all of them once in an interval. Idle tables take
+//! turns, and a table with very many files is scanned less often.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::future;
@@ -23,6 +23,7 @@ use crate::metadata::MetadataPublisher;
 use crate::metrics::{EXTERNAL_FILE_OUTCOMES, Metrics};
 use crate::tables::{FailingTables, refreshed};
 use crate::trim_points::TrimPoints;
+use crate::turns::Turns;
 
 /// The most refused files, and the most removed files, that the log names for one scan.
 const LOGGED_FILES_MAX: usize = 20;
@@ -79,7 +80,7 @@ impl ScanState {
 
 impl FileImporter {
     /// Scans all groups, again and again. Never ends.
-    pub(crate) async fn run(&self) {
+    pub(crate) async fn run(&self, mut turns: Turns) {
         if self.interval.is_zero() {
             return future::pending().await;
         }
@@ -92,10 +93,15 @@ impl FileImporter {
             let groups: Vec<Arc<FeatureGroup>> =
                 catalog.groups().filter(|it| it.takes_external_files()).cloned().collect();
             state.retain(&groups.iter().map(|group| group.id).collect());
-            for group in &groups {
+            for group in turns.next(&catalog, &groups) {
                 let listed = state.rejected.get(&group.id).map_or(0, RejectedFiles::listed_objects);
-                if round.is_multiple_of(1 + (listed / OBJECTS_PER_SCAN).min(SKIPPED_SCANS_MAX)) {
-                    self.scan(&catalog, group, &mut state, &channels).await;
+                if !round.is_multiple_of(1 + (listed / OBJECTS_PER_SCAN).min(SKIPPED_SCANS_MAX)) {
+                    turns.repeat(group.id);
+                    continue;
+                }
+                self.scan(&catalog, &group, &mut state, &channels).await;
+                if state.failing.contains(&group.id) || state.suspended.contains(&group.id) {
+                    turns.repeat(group.id);
                 }
             }
             self.failing.set_files_not_imported(state.files_not_imported(&groups));

@@ -63,6 +63,7 @@ pub(crate) async fn flush(
     }
     for CommittedBatch { table, .. } in committed.into_values() {
         writer.rewrites.note_flush(table.group().id);
+        writer.flushes.add(table.group().id);
         tables.put(table);
     }
     outcomes

@@ -26,7 +26,7 @@
 //!
 //! Other tasks run next to the rounds and do not delay them. They store the catalog, audit the tables, write
 //! checkpoints of their logs, publish Iceberg metadata, create the tables of new Iceberg groups, import files that
-//! other programs wrote into the tables' directories, maintain the tables, and keep the statistics of their features.
+//! other programs wrote into the tables' directories, maintain and scrub the tables, and keep their statistics.
 //! The requests that these tasks make do not grow with the number of shards or of commits
 //! (`docs/performance.md`).
 //!
@@ -51,12 +51,14 @@ mod maintenance;
 mod metadata;
 mod metrics;
 mod run;
+mod scrub;
 mod settings;
 mod statistics;
 mod table_creator;
 mod table_queue;
 mod tables;
 mod trim_points;
+mod turns;
 
 pub use backup::{backup_repository, backup_settings, check_kms_keys};
 pub use decode::decode_known;

@@ -21,6 +21,7 @@ use crate::change_log_reader::ChangeLogReader;
 use crate::metadata::MetadataPublisher;
 use crate::metrics::Metrics;
 use crate::trim_points::TrimPoints;
+use crate::turns::Turns;
 use crate::{Error, Settings};
 
 /// A vacuum lists all files of a table, so only the first of this many rounds has one.
@@ -66,7 +67,7 @@ pub(crate) struct TableMaintainer {
 
 impl TableMaintainer {
     /// Maintains all tables, again and again. Never ends.
-    pub(crate) async fn run(&self) {
+    pub(crate) async fn run(&self, mut turns: Turns) {
         if self.settings.maintenance_interval == Duration::ZERO {
             return future::pending().await;
         }
@@ -78,7 +79,9 @@ impl TableMaintainer {
                 self.maintain_all(|group| due.contains(&group.id), false).await;
             }
             self.trigger.flushes.lock().clear();
-            self.maintain_all(|_| true, round % ROUNDS_PER_VACUUM == 0).await;
+            let (catalog, vacuums) = (self.catalog.borrow().clone(), round % ROUNDS_PER_VACUUM == 0);
+            let due = turns.next(&catalog, &Vec::from_iter(catalog.groups_with_versions().cloned()));
+            self.maintain_all(|group| vacuums || due.iter().any(|it| it.id == group.id), vacuums).await;
         }
     }
 

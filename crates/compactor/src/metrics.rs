@@ -28,6 +28,7 @@ pub(crate) struct Metrics {
     pub(crate) waiting: IntGaugeVec,
     pub(crate) failing_tables: IntGauge,
     pub(crate) files_not_imported: IntGauge,
+    pub(crate) damaged_files: IntGauge,
     pub(crate) catalog_copy_failing: IntGauge,
     pub(crate) lost_tables: IntGauge,
     pub(crate) deleted_groups: IntGauge,
@@ -113,6 +114,10 @@ impl Metrics {
             files_not_imported: gauge(
                 "granary_compactor_files_not_imported",
                 "External files that are refused, or wait because the import is suspended",
+            )?,
+            damaged_files: gauge(
+                "granary_compactor_damaged_files",
+                "Files of offline tables that a scrub or a verification has found to be damaged or gone",
             )?,
             deleted_groups: gauge(
                 "granary_compactor_deleted_groups",

@@ -32,10 +32,12 @@ use crate::flush::{FlushOutcome, flush};
 use crate::maintenance::{OptimizeTrigger, TableMaintainer};
 use crate::metadata::MetadataPublisher;
 use crate::metrics::Metrics;
+use crate::scrub::Scrubber;
 use crate::settings::Settings;
 use crate::statistics::StatisticsCollector;
 use crate::table_creator::TableCreator;
 use crate::tables::Tables;
+use crate::turns::{FlushCounts, Turns};
 
 /// The number of shards that are called at the same time.
 const CALLS_IN_FLIGHT: usize = 16;
@@ -99,12 +101,14 @@ impl Compactor {
         let publisher = Arc::new(MetadataPublisher::new(&runtime, &settings, &metrics));
         let tables = Tables::new(publisher.clone(), &metrics, settings.tables_open_max);
         let rewrites = Arc::new(OptimizeTrigger::default());
+        let flushes = FlushCounts::default();
         let statistics = Some(StatisticsCollector::new(
             &runtime,
             &catalog,
             &warehouse,
             &settings,
             metrics.freshness.clone(),
+            Turns::new(&flushes),
             registry,
         )?);
         let writer = TableWriter {
@@ -113,6 +117,7 @@ impl Compactor {
             settings: settings.clone(),
             metrics: metrics.clone(),
             rewrites,
+            flushes,
         };
         let copier = CatalogCopier {
             runtime: runtime.clone(),
@@ -189,6 +194,7 @@ impl Compactor {
                 self.metrics.freshness.set_groups(groups.map(|group| (group.id, group.name.clone())).collect());
                 self.metrics.deleted_groups.set(catalog.deleted_groups().len().try_into().unwrap_or(i64::MAX));
                 self.tables.remove_dropped(&catalog);
+                self.writer.flushes.remove_dropped(&catalog);
             }
             // Slots are hashed, so a few streams show whether all of them have much to read.
             let in_turns =
@@ -403,7 +409,7 @@ fn table_tasks(
     writer: &TableWriter,
     publisher: Arc<MetadataPublisher>,
 ) -> Vec<Task> {
-    let TableWriter { warehouse, runtime, settings, metrics, rewrites } = writer;
+    let TableWriter { warehouse, runtime, settings, metrics, rewrites, flushes } = writer;
     let creator = TableCreator {
         runtime: runtime.clone(),
         catalog: catalog.clone(),
@@ -441,12 +447,20 @@ fn table_tasks(
         publisher: publisher.clone(),
         settings: settings.clone(),
     };
-    let checkpointer = publisher.clone();
+    let scrubber = Scrubber {
+        runtime: runtime.clone(),
+        catalog: catalog.clone(),
+        warehouse: warehouse.clone(),
+        failing: tables.failing.clone(),
+        interval: settings.scrub_interval,
+    };
+    let (checkpointer, scans, rounds) = (publisher.clone(), Turns::new(flushes), Turns::new(flushes));
     vec![
         ("create-tables", async move { creator.run().await }.boxed()),
-        ("import-files", async move { importer.run().await }.boxed()),
-        ("maintain-tables", async move { maintainer.run().await }.boxed()),
+        ("import-files", async move { importer.run(scans).await }.boxed()),
+        ("maintain-tables", async move { maintainer.run(rounds).await }.boxed()),
         ("audit-tables", async move { auditor.run().await }.boxed()),
+        ("scrub-tables", async move { scrubber.run().await }.boxed()),
         ("checkpoint-tables", async move { checkpointer.write_checkpoints().await }.boxed()),
         ("publish-iceberg", async move { publisher.iceberg.run().await }.boxed()),
     ]

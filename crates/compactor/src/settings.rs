@@ -33,6 +33,8 @@ pub struct Settings {
     pub external_files_scan_interval: Duration,
     /// The interval at which tables are rewritten and vacuumed, and their retention is applied. Zero means never.
     pub maintenance_interval: Duration,
+    /// The time between two scrubs of a table. Zero means never.
+    pub scrub_interval: Duration,
     /// The shortest time between two updates of the statistics of features. Zero means that there are none.
     pub statistics_interval: Duration,
     /// The shortest time between two Iceberg metadata documents of one table.
@@ -56,11 +58,12 @@ impl Default for Settings {
             flush_requests: Arc::default(),
             poll_interval: Duration::from_millis(200),
             call_timeout: Duration::from_secs(5),
-            tables_in_flight: 4,
-            tables_open_max: 256,
+            tables_in_flight: 64,
+            tables_open_max: 4_096,
             audit_interval: Duration::from_secs(5),
             external_files_scan_interval: Duration::from_secs(30),
             maintenance_interval: Duration::from_mins(10),
+            scrub_interval: Duration::from_hours(7 * 24),
             statistics_interval: Duration::from_secs(30),
             iceberg_interval: Duration::from_secs(5),
             backoff_min: Duration::from_millis(100),

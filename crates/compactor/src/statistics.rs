@@ -17,6 +17,7 @@ use crate::Settings;
 use crate::metrics::Freshness;
 use crate::metrics::StatisticsMetrics;
 use crate::tables::refreshed;
+use crate::turns::Turns;
 
 /// The pause after a round is at least this many times as long as the round, which bounds its share of a processor.
 const PAUSE_PER_WORK: u32 = 10;
@@ -37,6 +38,7 @@ pub(crate) struct StatisticsCollector {
     groups: BTreeMap<FeatureGroupId, GroupState>,
     metrics: StatisticsMetrics,
     freshness: Freshness,
+    turns: Turns,
     began_at_ms: u64,
 }
 
@@ -63,6 +65,7 @@ impl StatisticsCollector {
         warehouse: &Arc<Warehouse>,
         settings: &Settings,
         freshness: Freshness,
+        turns: Turns,
         registry: &Registry,
     ) -> Result<Self, prometheus::Error> {
         Ok(Self {
@@ -75,6 +78,7 @@ impl StatisticsCollector {
             groups: BTreeMap::new(),
             metrics: StatisticsMetrics::new(registry)?,
             freshness,
+            turns,
             began_at_ms: runtime.now_millis(),
         })
     }
@@ -86,9 +90,13 @@ impl StatisticsCollector {
             self.runtime.sleep(pause).await;
             let (catalog, began) = (Arc::clone(&self.catalog.borrow()), self.runtime.instant());
             let mut before = std::mem::take(&mut self.groups);
-            for group in catalog.groups_with_versions() {
+            let groups: Vec<_> = catalog.groups_with_versions().cloned().collect();
+            let due: BTreeSet<_> = self.turns.next(&catalog, &groups).iter().map(|group| group.id).collect();
+            for group in &groups {
                 let mut state = before.remove(&group.id).unwrap_or_default();
-                self.update(group, &mut state).await;
+                if state.is_failing || due.contains(&group.id) {
+                    self.update(group, &mut state).await;
+                }
                 state.table.take_if(|_| self.groups.len() >= self.open_max);
                 self.groups.insert(group.id, state);
             }

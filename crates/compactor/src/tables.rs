@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use granary_catalog::CatalogView;
 use granary_offline_store::OfflineTable;
-use granary_types::{FeatureGroup, FeatureGroupId, with_causes};
+use granary_types::{FeatureGroup, FeatureGroupId, damage, with_causes};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 
@@ -28,7 +28,7 @@ pub(crate) struct Tables {
 
 impl Tables {
     pub(crate) fn new(publisher: Arc<MetadataPublisher>, metrics: &Metrics, open_max: usize) -> Self {
-        let failing = FailingTables { tables: Arc::default(), not_imported: Arc::default(), metrics: metrics.clone() };
+        let failing = FailingTables { tables: Arc::default(), not_imported: Arc::default(), damaged: Arc::default(), metrics: metrics.clone() };
         Self { trim_points: TrimPoints::default(), failing, publisher, open: HashMap::new(), open_max, uses: 0 }
     }
 
@@ -73,6 +73,8 @@ pub(crate) struct FailingTables {
     tables: Arc<Mutex<BTreeMap<FeatureGroupId, FailingTable>>>,
     /// The number of external files whose rows a table lacks, by the name of its group.
     not_imported: Arc<Mutex<BTreeMap<String, u64>>>,
+    /// The number of damaged files of a table, by the name of its group.
+    damaged: Arc<Mutex<BTreeMap<String, usize>>>,
     metrics: Metrics,
 }
 
@@ -160,7 +162,13 @@ impl FailingTables {
         *self.not_imported.lock() = counts;
     }
 
-    /// A line of text for each table that fails or lacks the rows of external files, for `granary status`.
+    /// Replaces the numbers of damaged files, which are given by the names of their groups.
+    pub(crate) fn set_damaged_files(&self, counts: BTreeMap<String, usize>) {
+        self.metrics.damaged_files.set(i64::try_from(counts.values().sum::<usize>()).unwrap_or(i64::MAX));
+        *self.damaged.lock() = counts;
+    }
+
+    /// A line of text for each table that fails, is damaged or lacks the rows of external files, for `granary status`.
     pub(crate) fn lines(&self) -> Vec<String> {
         let failing = |table: &FailingTable| format!("{}: {}", table.group.name, table.reason);
         let mut lines: Vec<String> = self.tables.lock().values().map(failing).collect();
@@ -169,6 +177,7 @@ impl FailingTables {
                 "{name}: external files are not imported, and `granary offline status {name}` says why: files={files}"
             )
         }));
+        lines.extend(self.damaged.lock().iter().map(|(name, files)| damage::status_line(name, *files)));
         lines
     }
 }

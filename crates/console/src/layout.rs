@@ -182,7 +182,7 @@ pub(crate) fn feature_link(group: &str, feature: &str) -> Markup {
 }
 
 pub(crate) fn training_set_link(name: &str) -> Markup {
-    html! { a href=(training_set_url(name)) { (name) } }
+    html! { @if name == granary_query::ANOTHER_SET { (name) } @else { a href=(training_set_url(name)) { (name) } } }
 }
 
 pub(crate) fn badge(is_good: bool, text: &str) -> Markup {

@@ -54,7 +54,7 @@ impl Visit {
             let profile = self.console.query.profile(request).await.map_err(of_status)?.into_inner();
             return self.console.profiles.read(group).await.map(|_| profile);
         };
-        let mut profile = Arc::unwrap_or_clone(stored.for_caller(&self.caller, group)?);
+        let mut profile = Arc::unwrap_or_clone(self.query().visible_profile(stored, group).await?);
         judge_freshness(group, &mut profile, self.now_us());
         Ok(profile)
     }

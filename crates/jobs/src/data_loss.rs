@@ -12,7 +12,7 @@ use serde_json::json;
 
 use crate::{Context, Error};
 
-const LISTED_FILES_MAX: usize = 1_000;
+pub(crate) const LISTED_FILES_MAX: usize = 1_000;
 
 impl Context {
     /// Opens a group's table, and creates it if it never had one.

@@ -43,6 +43,7 @@ mod settings;
 mod store;
 mod takeover;
 mod vacuum;
+mod verify_table;
 mod views;
 
 pub use cloning::{WritingJobs, copy_running_jobs, writing_jobs};

@@ -182,7 +182,7 @@ fn writes_rows(kind: JobKind) -> bool {
         // A kind that this build does not know may write.
         JobKind::Load | JobKind::Revert | JobKind::Run | JobKind::Unspecified => true,
         // The commit of a backfill fails after an erasure.
-        JobKind::Backfill | JobKind::Purge | JobKind::Drop | JobKind::Optimize | JobKind::Vacuum => false,
+        JobKind::Backfill | JobKind::Purge | JobKind::Drop | JobKind::Optimize | JobKind::Vacuum | JobKind::Verify => false,
     }
 }
 
@@ -195,6 +195,6 @@ fn writes_files(kind: JobKind) -> bool {
         | JobKind::Run
         | JobKind::Backfill
         | JobKind::Unspecified => true,
-        JobKind::Purge | JobKind::Drop | JobKind::Vacuum => false,
+        JobKind::Purge | JobKind::Drop | JobKind::Vacuum | JobKind::Verify => false,
     }
 }

@@ -48,7 +48,7 @@ impl Permissions {
             Request::Load(_) | Request::Revert(_) => FeatureRights::WholeRows(groups[0].reference()),
             Request::Backfill(backfill) => FeatureRights::WholeRows(backfill.name.clone()),
             Request::Purge(_) | Request::Drop(_) => FeatureRights::Removal,
-            Request::Optimize(_) | Request::Vacuum(_) | Request::Run(_) => FeatureRights::None,
+            Request::Optimize(_) | Request::Vacuum(_) | Request::Verify(_) | Request::Run(_) => FeatureRights::None,
         };
         Self { catalog, action, features }
     }

@@ -332,6 +332,7 @@ fn kind_and_group(request: &Request) -> (JobKind, &str) {
         Request::Revert(request) => (JobKind::Revert, &request.feature_group),
         Request::Optimize(request) => (JobKind::Optimize, &request.feature_group),
         Request::Vacuum(request) => (JobKind::Vacuum, &request.feature_group),
+        Request::Verify(request) => (JobKind::Verify, &request.feature_group),
         Request::Run(view) => (JobKind::Run, view),
         Request::Backfill(request) => (JobKind::Backfill, &request.name),
     }

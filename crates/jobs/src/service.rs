@@ -15,7 +15,7 @@ use granary_proto::v1::{
     ListPurgedRecordsRequest, ListPurgedRecordsResponse, ListViewRunsRequest, ListViewRunsResponse, LoadOptions,
     LoadRequest, LoadResponse, OptimizeRequest, PurgeRequest, RepairFeatureViewRequest, RepairFeatureViewResponse,
     RevertRequest, SetRetentionRequest, SetRetentionResponse, VacuumRequest, VerifyFeatureViewRequest,
-    VerifyFeatureViewResponse,
+    VerifyFeatureViewResponse, VerifyTableRequest,
 };
 use granary_query::Permits;
 use granary_runtime::{TaskKind, trace};
@@ -167,6 +167,14 @@ impl Jobs for JobService {
     async fn vacuum(&self, request: Request<VacuumRequest>) -> Result<Response<Job>, Status> {
         self.call(request, |runner, caller, request| async move {
             let operation = Arc::clone(&runner.context).vacuum(&caller, request).await?;
+            start(runner, caller, operation).await
+        })
+        .await
+    }
+
+    async fn verify_table(&self, request: Request<VerifyTableRequest>) -> Result<Response<Job>, Status> {
+        self.call(request, |runner, caller, request| async move {
+            let operation = Arc::clone(&runner.context).verify_table(&caller, request).await?;
             start(runner, caller, operation).await
         })
         .await

@@ -120,6 +120,7 @@ pub(crate) fn action_of(job: &Job) -> Action {
         JobKind::Load
         | JobKind::Revert
         | JobKind::Optimize
+        | JobKind::Verify
         | JobKind::Run
         | JobKind::Backfill
         | JobKind::Unspecified => Action::WriteHistory,
@@ -172,6 +173,7 @@ async fn prepare(
         }
         Request::Backfill(request) => Arc::clone(&runner.runs).backfill(caller.clone(), request).await?,
         Request::Vacuum(request) => context.vacuum(&caller, request).await?,
+        Request::Verify(request) => context.verify_table(&caller, request).await?,
     };
     if !operation.groups.iter().all(|group| ids.contains(&group.id.0)) {
         return Err(Error::new(ErrorKind::Conflict, "another feature group has got the name meanwhile"));

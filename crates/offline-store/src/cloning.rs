@@ -8,13 +8,16 @@ mod objects;
 mod places;
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use granary_types::{FeatureGroup, FeatureGroupStatus};
 use object_store::path::Path;
+use object_store::prefix::PrefixStore;
 
 use self::objects::{Copier, clear};
+use crate::layout::store_path;
 use crate::file_tags::import_stamp;
 use crate::table::log::{LogFileKind, last_checkpoint, list_log};
 use crate::warehouse::PURGED_RECORDS;
@@ -94,7 +97,8 @@ impl Warehouse {
             clear(self.object_store(), &self.group_directory(group)?).await?;
             let copier = Copier {
                 from: source.log_store(source_group)?.object_store(None),
-                to: self.log_store(group)?.object_store(None),
+                // The log's own store would seal the copies once more.
+                to: Arc::new(PrefixStore::new(self.group_store(group)?, store_path(&self.table_url(group)?)?)),
             };
             // Read before the table, which is then at least as new.
             let checkpoint = last_checkpoint(&copier.from).await?;

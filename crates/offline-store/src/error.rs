@@ -1,7 +1,7 @@
 //! The errors of the offline store.
 
 use chrono::{DateTime, SecondsFormat};
-use granary_types::{ErrorKind, FeatureGroupId, outage, with_causes};
+use granary_types::{ErrorKind, FeatureGroupId, damage, outage, with_causes};
 use thiserror::Error as ThisError;
 
 /// The table property with which users accept the updates of other programs up to a time, in milliseconds since the Unix epoch.
@@ -351,12 +351,18 @@ impl Error {
         use object_store::Error as Store;
         match self {
             Self::Unreachable { .. } => true,
+            _ if self.damaged_path().is_some() => false,
             Self::ObjectStore(error) => !matches!(
                 error,
                 Store::PermissionDenied { .. } | Store::Unauthenticated { .. } | Store::NotFound { .. }
             ),
             _ => false,
         }
+    }
+
+    /// The path in the bucket of the file that does not match its checksums, if that is the cause.
+    pub fn damaged_path(&self) -> Option<String> {
+        damage::find_path(&with_causes(self)).map(str::to_owned)
     }
 
     /// Whether [`crate::Warehouse::accept_lost_changes`] ends this error.
@@ -368,6 +374,7 @@ impl Error {
     pub fn kind(&self) -> ErrorKind {
         let is_of_store = |text: &str| outage::find(text).is_some() || outage::refusal(text).is_some();
         match self {
+            _ if self.damaged_path().is_some() => ErrorKind::Corrupt,
             Self::Location { .. } | Self::NoConditionalPut { .. } | Self::NoOfflineStore { .. } => ErrorKind::Invalid,
             Self::CorruptRow { .. } | Self::OffsetRetreated { .. } | Self::FileMissing { .. } => ErrorKind::Corrupt,
             Self::LogReplaced { .. } | Self::Unreachable { .. } | Self::NotAnnounced(_) => ErrorKind::Unavailable,

@@ -6,16 +6,18 @@ use futures::future::{BoxFuture, ready};
 use futures::{FutureExt, TryStreamExt};
 use object_store::ObjectMeta;
 use object_store::path::Path;
+use parquet::arrow::arrow_reader::ArrowReaderMetadata;
 use parquet::file::metadata::ParquetMetaData;
 
 use crate::parquet_reader::{ReadError, open_committed, read_footer};
+use crate::verification::Finding;
 use crate::{DataFile, Error, OfflineTable};
 
 const FOOTERS_IN_FLIGHT: usize = 64;
 
 impl OfflineTable {
     /// Granary's files in the newest version that are gone, have no valid footer, or have another size or number of
-    /// rows than the log says. Lists the table, and makes one request for each file.
+    /// rows than the log says, and those in which a verification has found damage that is still there. Lists the table, and makes one request for each file.
     ///
     /// # Errors
     /// [`Error::ObjectStore`], [`Error::Table`], [`Error::LogReplaced`].
@@ -24,13 +26,11 @@ impl OfflineTable {
             let suspects = self.suspect_files().await?;
             // A purge may have replaced files meanwhile, and a listing may be incomplete.
             self.refresh().await?;
-            let mut damaged = BTreeSet::new();
-            for file in self.data_files()? {
-                if suspects.contains(&file.location) {
-                    let opened = open_committed(&self.delta.object_store(), &file.location).await?;
-                    if !opened.is_some_and(|(meta, footer)| is_as_logged(&file, &meta, footer.metadata())) {
-                        damaged.insert(file.location);
-                    }
+            let (mut damaged, found) = (BTreeSet::new(), self.warehouse.verification(&self.group).await?.damaged_files);
+            for file in self.data_files()?.into_iter().filter(|file| file.imported_at.is_none()) {
+                let is_suspect = suspects.contains(&file.location) || found.contains(file.location.as_ref());
+                if is_suspect && self.verify_file(&file, None).await? == Finding::Damaged {
+                    damaged.insert(file.location);
                 }
             }
             Ok(damaged)
@@ -49,8 +49,20 @@ impl OfflineTable {
             }
             self.warehouse.check_witness(&self.group, Some(self)).await?;
             self.note_accepted_loss(None).await?;
-            self.remove_files(|view, _| files.contains(&view.object_store_path())).await
+            self.remove_files(|view, _| files.contains(&view.object_store_path())).await?;
+            self.warehouse.forget_damage(&self.group, files).await
         })
+    }
+
+    /// A file and its footer. `None` if it is gone, has no valid footer, or differs from what the log says.
+    pub(crate) async fn open_as_logged(
+        &self,
+        file: &DataFile,
+    ) -> Result<Option<(ObjectMeta, ArrowReaderMetadata)>, Error> {
+        match open_committed(&self.delta.object_store(), &file.location).await {
+            Err(error) if error.damaged_path().is_some() => Ok(None),
+            opened => Ok(opened?.filter(|(meta, footer)| is_as_logged(file, meta, footer.metadata()))),
+        }
     }
 
     async fn suspect_files(&self) -> Result<HashSet<Path>, Error> {
@@ -62,7 +74,7 @@ impl OfflineTable {
                 let Some(file) = file else { return Ok(None) };
                 match read_footer(&store, &meta).await {
                     Ok(footer) if is_as_logged(&file, &meta, &footer) => Ok(None),
-                    Err(ReadError::Store(error)) => Err(error),
+                    Err(ReadError::Store(error)) if error.damaged_path().is_none() => Err(error),
                     _ => Ok(Some(file.location)),
                 }
             }

@@ -16,7 +16,7 @@ mod changed_events;
 mod check_file;
 mod check_pages;
 mod check_rows;
-mod fingerprint;
+pub(crate) mod fingerprint;
 mod past_imports;
 mod past_refusals;
 mod rejection;
@@ -312,7 +312,8 @@ impl OfflineTable {
                     refused.push((meta, TOO_OLD.to_owned()));
                 }
                 Ok(file) => checked_files.push(file),
-                Err(Rejection::Unreadable(error)) => return Err(error),
+                Err(Rejection::Unreadable(error)) if error.damaged_path().is_none() => return Err(error),
+                Err(Rejection::Unreadable(_)) => refused.push((meta, "its bytes do not match its checksums".to_owned())),
                 Err(Rejection::NotYet) => {
                     scan.outdated.remove(meta.location.as_ref());
                     scan.is_partial = true;

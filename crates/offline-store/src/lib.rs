@@ -13,7 +13,7 @@
 //! belongs to no table version. [`OfflineTable::vacuum`] deletes such orphans, and files that were replaced.
 //! [`OfflineTable::begin_load`] adds rows in bulk, [`OfflineTable::apply_retention`] removes old ones, and
 //! [`OfflineTable::erase`] removes records with all their traces. [`Warehouse::drop_table`] deletes the table of a
-//! deleted group.
+//! deleted group. Each read of Granary's files verifies their checksums, and [`OfflineTable::verify`] reads all of them.
 //!
 //! One cluster owns a warehouse and its tables ([`Warehouse::for_cluster`]), and stores copies of its catalog there.
 //! A restored cluster takes them over ([`Warehouse::take_over`]), and a clone copies them ([`Warehouse::copy_table`]).
@@ -55,6 +55,7 @@ mod replaced_files;
 mod retention;
 mod rewind;
 mod schema;
+mod seal;
 mod settings;
 mod sorted_file;
 mod table;
@@ -62,6 +63,7 @@ mod table_file;
 mod time_travel;
 mod updates;
 mod vacuum;
+mod verification;
 mod warehouse;
 mod witness;
 
@@ -95,6 +97,7 @@ pub use table_file::{expiry_micros, ttl_of};
 pub use time_travel::{AsOf, TableVersion};
 pub use updates::Updates;
 pub use vacuum::VacuumPlan;
+pub use verification::{Verification, Verifications, VerifySummary};
 pub use warehouse::aws_settings::with_aws_defaults;
 pub use warehouse::bucket::open_bucket;
 pub use warehouse::owner::{Claim, Owner, RecordedWitnesses};

@@ -28,7 +28,7 @@ use crate::layout::{file_name, file_path, time_directory};
 use crate::markers::Markers;
 use crate::record_batch::{record_batch, sort_rows};
 use crate::schema::{EVENT_NANOS, EVENT_TIME, WRITE_STAMP, arrow_schema};
-use crate::{Error, OfflineRow, Settings};
+use crate::{Error, OfflineRow, Settings, seal};
 
 /// The number of rows that are converted to columns at a time. Limits the Arrow memory, which comes on top of the rows
 /// and the file.
@@ -203,8 +203,9 @@ fn encode(
     for batch in std::iter::once(Ok(first)).chain(batches) {
         writer.write(&batch?)?;
     }
+    writer.append_key_value_metadata(seal::footer_entry());
     let footer = ArrowReaderMetadata::try_new(Arc::new(writer.close()?), ArrowReaderOptions::new())?;
-    Ok((bytes, Statistics::of_own_file(group, &footer)?))
+    Ok((seal::seal_parquet(bytes), Statistics::of_own_file(group, &footer)?))
 }
 
 /// The indexes of the columns by which every file is sorted.

@@ -14,7 +14,7 @@ use parquet::arrow::arrow_writer::{ArrowColumnChunk, ArrowColumnWriter, compute_
 use parquet::file::metadata::KeyValue;
 use parquet::schema::types::ColumnPath;
 
-use crate::Error;
+use crate::{Error, seal};
 use crate::blocking::run_blocking;
 use crate::data_skipping::Statistics;
 use crate::file_tags::latest_stamp_of;
@@ -177,8 +177,10 @@ pub(crate) async fn encode_sorted(
         chunks.into_iter().try_for_each(|chunk| chunk.append_to_row_group(&mut row_group))?;
         row_group.close()?;
     }
+    writer.append_key_value_metadata(seal::footer_entry());
     let footer = ArrowReaderMetadata::try_new(Arc::new(writer.finish()?), ArrowReaderOptions::new())?;
     let bytes = std::mem::take(writer.inner_mut());
+    let bytes = run_blocking(move || Ok(seal::seal_parquet(bytes))).await?;
     let times = || keys.iter().map(|key| key.micros);
     let [earliest, latest] = [times().min(), times().max()].map(|micros| {
         let time = EventTime::from_micros(micros.expect("files have rows"));

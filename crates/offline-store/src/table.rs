@@ -237,11 +237,11 @@ impl OfflineTable {
     pub fn refresh(&mut self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.warehouse.owner()?;
-            let (commit, has_later) = self.find_commit().await?;
+            let (commit, later) = self.find_commit().await?;
             if commit.is_none() || commit != self.last_commit {
                 return Err(self.log_replaced());
             }
-            if has_later {
+            if let Some(later) = later {
                 let loss = self.loss_accepted_at_ms()?;
                 if let Err(error) = self.delta.update_incremental(None).await {
                     return Err(self.explain_unreadable_log(error.into()).await);
@@ -253,7 +253,8 @@ impl OfflineTable {
                 if let Some(known) = std::mem::take(&mut self.import_stamps).get() {
                     self.older_import_stamps = known.clone();
                 }
-                self.last_commit = self.find_commit().await?.0;
+                self.last_commit =
+                    if later.is_commit_of(self.version()) { Some(later) } else { self.find_commit().await?.0 };
             }
             self.check_owner()
         })

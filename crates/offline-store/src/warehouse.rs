@@ -11,7 +11,9 @@ mod long_transfers;
 mod owned_store;
 pub(crate) mod owner;
 mod read_only_store;
+mod sealing_store;
 mod stored_catalogs;
+mod verifying_store;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -31,13 +33,15 @@ use object_store::{ObjectStore, ObjectStoreExt, PutMode, PutPayload};
 use parking_lot::Mutex;
 use url::Url;
 
-use crate::layout::{bucket_url, table_url};
+use crate::layout::{bucket_url, store_path, table_url};
 use crate::warehouse::durable_local::DurableLocal;
 use crate::warehouse::import_memory::ImportMemory;
 use crate::warehouse::kms::KmsClients;
 use crate::warehouse::owned_store::OwnedStore;
 use crate::warehouse::owner::Ownership;
 use crate::warehouse::read_only_store::ReadOnlyStore;
+use crate::warehouse::sealing_store::SealingStore;
+use crate::warehouse::verifying_store::{Seals, VerifyingStore};
 use crate::{Error, Options, Settings};
 
 /// The URL schemes of the supported object stores, in addition to the local disk.
@@ -67,6 +71,7 @@ pub struct Warehouse {
     refused_read: Arc<Mutex<Option<String>>>,
     /// [`Options::store`], with which the bucket of the backup is opened too.
     store_options: Arc<BTreeMap<String, String>>,
+    seals: Seals,
     is_read_only: bool,
     local: bool,
     runtime: Runtime,
@@ -150,6 +155,7 @@ impl Warehouse {
             warned: Arc::default(),
             refused_read: Arc::default(),
             store_options: Arc::new(options.store),
+            seals: Seals::default(),
             is_read_only: false,
             runtime: options.runtime,
             import_memory: Arc::new(ImportMemory::new(options.settings.import_memory_bytes)),
@@ -216,8 +222,10 @@ impl Warehouse {
         self.while_owned(Arc::clone(&self.store))
     }
 
-    /// `store` for as long as the process's cluster owns the warehouse, and without writes if that is read-only.
+    /// `store` for as long as the process's cluster owns the warehouse, and without writes if that is read-only. It
+    /// verifies what it reads of tables.
     fn while_owned(&self, store: Arc<dyn ObjectStore>) -> Arc<dyn ObjectStore> {
+        let store = Arc::new(VerifyingStore { store, seals: self.seals.clone() });
         let store: Arc<dyn ObjectStore> = if self.is_read_only { Arc::new(ReadOnlyStore(store)) } else { store };
         match self.ownership.clone() {
             Some(ownership) => Arc::new(OwnedStore { store, ownership, refused_read: Arc::clone(&self.refused_read) }),
@@ -306,7 +314,8 @@ impl Warehouse {
     /// The store of the log of a group's table.
     pub(crate) fn log_store(&self, group: &FeatureGroup) -> Result<LogStoreRef, Error> {
         let builder = DeltaTableBuilder::from_url(self.table_url(group)?)?;
-        Ok(builder.with_storage_backend(self.group_store(group)?, self.root.clone()).build_storage()?)
+        let store = Arc::new(SealingStore(self.group_store(group)?));
+        Ok(builder.with_storage_backend(store, self.root.clone()).build_storage()?)
     }
 
     /// The clock and the source of randomness.
@@ -330,23 +339,26 @@ impl Warehouse {
     /// # Errors
     /// [`Error::NoConditionalPut`]; [`Error::ObjectStore`] if the store cannot be written.
     pub async fn probe(&self) -> Result<(), Error> {
-        let wrong = |error: object_store::path::Error| Error::Location {
-            location: self.root.to_string(),
-            reason: error.to_string(),
-        };
-        let prefix = Path::from_url_path(self.root.path()).map_err(wrong)?;
-        let key = prefix.join(PROBE_DIRECTORY).join(format!("{:032x}", self.runtime.random_id()));
-        let put = || self.store.put_opts(&key, PutPayload::from_static(b"probe"), PutMode::Create.into());
+        self.probe_store(&*self.store, store_path(&self.root)?, self.root.as_str()).await
+    }
+
+    /// As [`Self::probe`], below `directory` of any store, which errors call `location`.
+    ///
+    /// # Errors
+    /// Those of [`Self::probe`].
+    pub async fn probe_store(&self, store: &dyn ObjectStore, directory: Path, location: &str) -> Result<(), Error> {
+        let key = directory.join(PROBE_DIRECTORY).join(format!("{:032x}", self.runtime.random_id()));
+        let put = || store.put_opts(&key, PutPayload::from_static(b"probe"), PutMode::Create.into());
         put().await?;
         let second = put().await;
         // A leftover object is harmless. A missing permission to delete must not keep the process from starting.
-        if let Err(error) = self.store.delete(&key).await {
+        if let Err(error) = store.delete(&key).await {
             tracing::debug!(%error, %key, "delete the probe object");
         }
         match second {
             Err(object_store::Error::AlreadyExists { .. } | object_store::Error::Precondition { .. }) => Ok(()),
             Err(error) => Err(error.into()),
-            Ok(_) => Err(Error::NoConditionalPut { location: self.root.to_string() }),
+            Ok(_) => Err(Error::NoConditionalPut { location: location.to_owned() }),
         }
     }
 }

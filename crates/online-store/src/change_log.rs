@@ -81,6 +81,8 @@ pub struct ChangeLogStatus {
     pub sealed_sequence: u64,
     /// The last event; 0 for none.
     pub last_sequence: u64,
+    /// When the oldest segment was sealed that has not only events of held groups.
+    pub oldest_sealed_at: Option<WriteStamp>,
     /// The number of sealed segments.
     pub segments: usize,
     /// Bytes of all framed events, sealed and open.
@@ -347,6 +349,7 @@ impl ChangeLog {
             trimmed_sequence: self.trimmed_sequence,
             sealed_sequence: self.sealed_sequence(),
             last_sequence: self.last_sequence(),
+            oldest_sealed_at: self.segments.iter().find(|it| !it.is_sparse).map(|it| WriteStamp(it.sealed_at)),
             segments: self.segments.len(),
             bytes: self.bytes(),
             budget_bytes,

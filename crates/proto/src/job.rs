@@ -16,6 +16,7 @@ impl JobKind {
             Self::Revert => "revert",
             Self::Optimize => "optimize",
             Self::Vacuum => "vacuum",
+            Self::Verify => "verify",
             Self::Run => "run",
             Self::Backfill => "backfill",
         }

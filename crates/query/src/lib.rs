@@ -59,7 +59,7 @@ pub use granary_sql::refusals::local_times::InputZone;
 pub use granary_sql::type_names::type_name;
 pub use permits::{Permit, Permits};
 pub use service::{
-    GuardedQueryService, QueryHandle, QueryService, ResponseStream, SELECTED, StoredProfile, TableHistory,
+    ANOTHER_SET, GuardedQueryService, QueryHandle, QueryService, ResponseStream, SELECTED, StoredProfile, TableHistory,
     describe_deleted,
 };
 pub use settings::{STACK_BYTES, Settings};

@@ -56,7 +56,7 @@ mod worker;
 pub use guard::GuardedQueryService;
 pub use handle::QueryHandle;
 pub use offline_status::describe_deleted;
-pub use profile::StoredProfile;
+pub use profile::{ANOTHER_SET, StoredProfile};
 pub use response_queue::ResponseStream;
 pub use table_history::{SELECTED, TableHistory};
 

@@ -151,6 +151,14 @@ impl ClusterState {
         self.nodes.iter().filter_map(|node| node.backup.as_ref()).min_by_key(|report| report.age_ms)
     }
 
+    /// For how long the oldest event has waited that a leader has and the offline store lacks.
+    pub fn history_lag_ms(&self) -> u64 {
+        let leaders = self.nodes.iter().flat_map(|node| {
+            node.replicas().iter().filter(|it| it.role == "leader" && self.leader_of(it.shard) == Some(node.id))
+        });
+        leaders.map(|replica| replica.change_log_age_ms).max().unwrap_or(0)
+    }
+
     /// Tables that the compactors cannot write, or into which they cannot import files, as they report them to the nodes.
     pub fn failing_tables(&self) -> BTreeSet<&str> {
         newest_failures(self.nodes.iter().flat_map(NodeStatus::replicas).collect())

@@ -4,10 +4,13 @@ mod messages;
 
 use arrow::error::ArrowError;
 use datafusion::error::DataFusionError;
-use granary_types::{ErrorKind, outage, with_causes};
+use granary_types::{ErrorKind, damage, outage, with_causes};
 
 /// How to write a query whose subquery DataFusion cannot turn into a join.
 pub(crate) const ADVICE: &str = "write a join, with GROUP BY or row_number() if it needs them";
+
+/// Part of the message for values that are too large whatever else runs, so that a retry cannot help.
+pub(crate) const NEVER_FITS: &str = "too large for query.memory_limit:";
 
 /// Converts a DataFusion error by its kind. An error of Granary that DataFusion passed on is returned unchanged.
 pub fn of_datafusion(error: &DataFusionError) -> granary_types::Error {
@@ -29,6 +32,7 @@ pub fn of_datafusion(error: &DataFusionError) -> granary_types::Error {
         | DataFusionError::Configuration(_)
         | DataFusionError::Execution(_) => ErrorKind::Invalid,
         DataFusionError::ArrowError(error, _) => of_arrow(error),
+        DataFusionError::ResourcesExhausted(message) if message.contains(NEVER_FITS) => ErrorKind::Invalid,
         DataFusionError::ResourcesExhausted(_) => ErrorKind::Overloaded,
         DataFusionError::ObjectStore(_) | DataFusionError::IoError(_) => ErrorKind::Unavailable,
         DataFusionError::ParquetError(error) => match messages::failed_condition(&error.to_string()) {
@@ -48,9 +52,12 @@ pub fn of_datafusion(error: &DataFusionError) -> granary_types::Error {
     granary_types::Error::new(kind, messages::for_users(&message))
 }
 
-/// One sentence, if the cause of an error is an object store that is unavailable or refuses access.
+/// One sentence, if the cause of an error is an object store that is unavailable or refuses access, or a damaged file.
 pub fn of_object_store(error: &dyn std::error::Error) -> Option<granary_types::Error> {
     let text = with_causes(error);
+    if let Some(path) = damage::find_path(&text) {
+        return Some(granary_types::Error::new(ErrorKind::Corrupt, damage::sentence(path)));
+    }
     let sentence = outage::find(&text).map(str::to_owned).or_else(|| outage::refusal_with_path(&text))?;
     Some(granary_types::Error::new(ErrorKind::Unavailable, sentence))
 }

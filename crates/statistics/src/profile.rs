@@ -42,7 +42,7 @@ pub(crate) struct Compared {
     /// The set that is shown, with the feature in its rows and in the puts behind it.
     shown: Option<(String, [Option<Distribution>; 2])>,
     /// The oldest set, with the sketch and the number of these puts.
-    oldest: Option<(String, FeatureSketch, u64)>,
+    oldest: Option<(FeatureSketch, u64)>,
 }
 
 /// Some periods, taken together.
@@ -162,8 +162,8 @@ impl ProfileBuilder {
     fn judge_categories(&self, feature: FeatureOrdinal, most: f64) -> Result<(ExpectationState, String), Error> {
         let (reference, reference_rows, current, name) =
             match self.compared.get(&feature).and_then(|it| it.oldest.clone()) {
-                Some((set, sketch, puts)) => {
-                    (sketch, puts, self.written_since(EARLIER), format!("the rows behind training set {set}"))
+                Some((sketch, puts)) => {
+                    (sketch, puts, self.written_since(EARLIER), "the rows behind the oldest baseline".to_owned())
                 }
                 None => {
                     let set_at_us = self.group.expectations.set_at_ms.cast_signed() * 1_000;
@@ -205,7 +205,7 @@ impl Compared {
         let (joined, labels) = sample.joined.values().find_map(sketch_of).transpose()?.unwrap_or_default();
         let distributions = [distribution(&joined, labels, true)?, distribution(&written, puts, true)?];
         self.shown = Some((sample.training_set.clone(), distributions));
-        self.oldest.get_or_insert((sample.training_set.clone(), written, puts));
+        self.oldest.get_or_insert((written, puts));
         Ok(())
     }
 }

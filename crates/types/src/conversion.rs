@@ -9,6 +9,8 @@ use crate::{Error, EventTime, Feature, FeatureType, Scalar};
 
 /// The most characters of a value in an error message.
 const SHOWN_LEN_MAX: usize = 200;
+/// The most levels of arrays and objects in a Json. The usual parsers of Python, Java, Go and Rust read these.
+const JSON_DEPTH_MAX: usize = 100;
 
 /// Converts a scalar for a feature. Returns `None` if the scalar's text must be [parsed](parse) instead.
 ///
@@ -79,9 +81,30 @@ pub(crate) fn parse<'a>(feature: &Feature, text: &'a str, buffer: &'a mut Vec<u8
             let decoded = STANDARD.decode_vec(text, buffer);
             decoded.is_ok().then_some(Scalar::Bytes(buffer))
         }
-        FeatureType::Json => serde_json::from_str::<IgnoredAny>(text).is_ok().then_some(Scalar::String(text)),
+        FeatureType::Json => match serde_json::from_str::<IgnoredAny>(text) {
+            Ok(_) if json_depth(text) > JSON_DEPTH_MAX => {
+                let name = &feature.name;
+                return Err(Error::invalid(format!("feature {name:?} takes JSON of at most {JSON_DEPTH_MAX} levels")));
+            }
+            parsed => parsed.ok().map(|_| Scalar::String(text)),
+        },
     };
     parsed.ok_or_else(|| wrong(feature, text))
+}
+
+/// The deepest nesting of arrays and objects in valid JSON.
+fn json_depth(json: &str) -> usize {
+    let (mut bytes, mut is_in_text, mut depth, mut deepest) = (json.bytes(), false, 0, 0);
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' => _ = bytes.next(),
+            b'"' => is_in_text = !is_in_text,
+            b'[' | b'{' if !is_in_text => (depth, deepest) = (depth + 1, deepest.max(depth + 1)),
+            b']' | b'}' if !is_in_text => depth -= 1,
+            _ => {}
+        }
+    }
+    deepest
 }
 
 /// The float of 32 bits that has all digits of a double.

@@ -20,6 +20,7 @@ pub mod invariants;
 pub mod mutants;
 pub mod names;
 pub mod number;
+pub mod damage;
 pub mod outage;
 pub mod packed;
 pub mod record;

@@ -253,6 +253,18 @@ mod tests {
     }
 
     #[test]
+    fn json_has_at_most_100_levels() {
+        let parse = |levels| {
+            let json = format!(r#"{}{{"[\"[\\": "{{"}}{}"#, "[".repeat(levels - 1), "]".repeat(levels - 1));
+            FeatureValue::parse(&feature(FeatureType::Json), &json).map_err(|error| error.message)
+        };
+        assert!(parse(100).is_ok());
+        for levels in [101, 100_000] {
+            assert!(parse(levels).is_err_and(|message| message.contains("at most 100 levels")));
+        }
+    }
+
+    #[test]
     fn text_of_another_type_must_be_refused() {
         for text in ["", "1.0", "abc", "9223372036854775808", " 1"] {
             assert!(FeatureValue::parse(&feature(FeatureType::Integral), text).is_err(), "{text:?}");

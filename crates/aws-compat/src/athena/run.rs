@@ -119,6 +119,7 @@ fn query_error(error: granary_query::Error) -> ExecutionError {
         ErrorKind::Invalid if folded.contains("cannot cast") || folded.contains("cast error") => {
             "INVALID_CAST_ARGUMENT"
         }
+        ErrorKind::Invalid if folded.contains("too large for query.memory_limit") => "EXCEEDED_MEMORY_LIMIT",
         ErrorKind::Invalid => "SYNTAX_ERROR",
         ErrorKind::NotFound if folded.contains("version") => "INVALID_ARGUMENTS",
         ErrorKind::Forbidden => "PERMISSION_DENIED",

@@ -91,6 +91,7 @@ fn describe(group: &str, outcome: &Outcome) -> (String, Value) {
         Outcome::Revert(response) => (revert::to_text(response), json!(response)),
         Outcome::Optimize(response) => maintenance::describe_optimize(group, response),
         Outcome::Vacuum(response) => maintenance::describe_vacuum(group, response),
+        Outcome::Verify(response) => super::offline::verify::describe(group, response),
         Outcome::Runs(response) => runs::describe_outcome(group, response),
     }
 }

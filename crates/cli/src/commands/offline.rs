@@ -5,6 +5,7 @@ mod data_loss;
 pub(super) mod deleted;
 pub(super) mod maintenance;
 mod stored_catalog;
+pub(super) mod verify;
 pub(super) mod warehouse;
 
 use std::path::PathBuf;
@@ -89,6 +90,8 @@ Examples:
     Optimize(maintenance::OptimizeArgs),
     /// Delete replaced files and orphans
     Vacuum(maintenance::VacuumArgs),
+    /// Read all files of a table, and compare them with their checksums
+    Verify(verify::VerifyArgs),
     /// Show which cluster owns a warehouse, and the feature groups, services and policies that it has stored there
     #[command(after_help = "\
 Reads only the object store, so it works after all nodes have lost their disks. With --output json it prints the whole
@@ -168,6 +171,7 @@ pub(super) async fn run(
         }
         OfflineCommand::Optimize(args) => maintenance::optimize(&super::Context::for_long_calls(global)?, args).await,
         OfflineCommand::Vacuum(args) => maintenance::vacuum(&super::Context::for_long_calls(global)?, args).await,
+        OfflineCommand::Verify(args) => verify::run(&super::Context::for_long_calls(global)?, args).await,
         OfflineCommand::Catalog { catalog_version, .. } => {
             stored_catalog::show(&*roles::offline::warehouse(config, runtime).await?, catalog_version, output).await
         }
@@ -230,6 +234,9 @@ fn status_text(table: &OfflineTableStatus) -> String {
     if *small_files > 0 {
         text += &format!("`offline optimize` would replace {small_files} files by about {rewritten_files}\n");
     }
+    if let Some(verified_at_ms) = table.verified_at_ms {
+        text += &format!("verified at {}: {} damaged files\n", time_text(verified_at_ms), table.damaged_files);
+    }
     text += &format!("{} external files", table.imported_files);
     if table.imported_files > 0 {
         text += &format!(" with {} rows", table.imported_rows);
@@ -281,6 +288,8 @@ fn status_json(table: &OfflineTableStatus) -> serde_json::Value {
         "retention_seconds": (table.retention_seconds > 0).then_some(table.retention_seconds),
         "removed_until_us": table.removed_until_us,
         "has_erased_versions": table.has_erased_versions,
+        "verified_at_ms": table.verified_at_ms,
+        "damaged_files": table.damaged_files,
         "imported_files": table.imported_files,
         "imported_rows": table.imported_rows,
         "imported": table.imported.iter().map(imported).collect::<Vec<_>>(),

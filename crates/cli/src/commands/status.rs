@@ -121,6 +121,10 @@ fn text(state: &ClusterState) -> String {
         0 => String::new(),
         count => format!(", {count} replicas being moved (see `granary cluster moves`)"),
     };
+    let lag = match state.history_lag_ms() / 1_000 {
+        0 => String::new(),
+        seconds => format!(", the history lags by {seconds} s"),
+    };
     let live = catalog.feature_groups.iter().filter(|group| group.status() == CREATED).count();
     let sources: Vec<_> = state.sources().iter().map(super::source::row).collect();
     let sources = if sources.is_empty() {
@@ -131,7 +135,7 @@ fn text(state: &ClusterState) -> String {
     let keys = state.wrapping_keys().into_iter();
     let keys: String = keys.map(|(key, users)| format!("wrapping key {key}: {}\n", users.join(", "))).collect();
     format!(
-        "{}cluster {}, {live} feature groups{moving}\n{keys}\n{}\n{}{sources}",
+        "{}cluster {}, {live} feature groups{moving}{lag}\n{keys}\n{}\n{}{sources}",
         problems_text(state),
         hex::encode(&catalog.cluster),
         output::table(&["node", "address", "state"], &node_rows),
@@ -210,6 +214,7 @@ fn to_json(state: &ClusterState) -> serde_json::Value {
         "sources": state.sources().iter().map(super::source::to_json).collect::<Vec<_>>(),
         "wrapping_keys": state.wrapping_keys(),
         "failing_offline_tables": state.failing_tables(),
+        "history_lag_ms": state.history_lag_ms(),
         "backup_age_ms": state.backup().map(|report| report.age_ms),
     })
 }

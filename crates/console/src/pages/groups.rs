@@ -97,11 +97,11 @@ fn is_found(search: &str, group: &FeatureGroup) -> bool {
     matches(search, [&group.name].into_iter().chain(&group.description).chain(tags).chain(features).map(String::as_str))
 }
 
-fn row(visit: &Visit, group: Arc<FeatureGroup>, profile: Option<StoredProfile>) -> Result<Row, Error> {
+async fn row(visit: &Visit, group: Arc<FeatureGroup>, profile: Option<StoredProfile>) -> Result<Row, Error> {
     let Some((stored, _)) = profile.zip(visit.caller.may_read(Action::ReadHistory, &group)?) else {
         return Ok(Row { group, profile: None });
     };
-    let mut profile = stored.for_caller(&visit.caller, &group)?;
+    let mut profile = visit.query().visible_profile(stored, &group).await?;
     if !profile.expectations.is_empty() {
         judge_freshness(&group, Arc::make_mut(&mut profile), visit.now_us());
     }

@@ -165,7 +165,7 @@ pub(super) async fn verdict_cells(visit: &Visit, services: &[Arc<FeatureService>
     let (groups, mut profiles) = (Vec::from_iter(groups.into_values()), BTreeMap::new());
     for (group, stored) in groups.iter().zip(visit.console.profiles.of(&groups).await) {
         if let Some((stored, _)) = stored.zip(visit.caller.may_read(Action::ReadHistory, group)?) {
-            profiles.insert(group.id, stored.for_caller(&visit.caller, group)?);
+            profiles.insert(group.id, visit.query().visible_profile(stored, group).await?);
         }
     }
     let cells = |service: &Arc<FeatureService>| {

@@ -64,9 +64,13 @@ async fn profiles_of(visit: &Visit, sets: &[SavedTrainingSet]) -> Result<Profile
             (may_read_all(Action::ReadHistory)? && may_read_all(Action::GetRecord)?).then(|| Arc::clone(group)),
         );
     }
-    let profiles = visit.console.profiles.of(&groups).await;
-    let stored = groups.iter().zip(profiles).filter_map(|(group, profile)| Some((group, profile?)));
-    stored.map(|(group, profile)| Ok((group.id.0, profile.for_caller(&visit.caller, group)?))).collect()
+    let mut profiles = Profiles::new();
+    for (group, stored) in groups.iter().zip(visit.console.profiles.of(&groups).await) {
+        if let Some(stored) = stored {
+            profiles.insert(group.id.0, visit.query().visible_profile(stored, group).await?);
+        }
+    }
+    Ok(profiles)
 }
 
 fn describe(visit: &Visit, set: &SavedTrainingSet, profiles: &Profiles) -> Markup {

@@ -131,7 +131,7 @@ pub(super) fn e_tag_crc32(meta: &ObjectMeta) -> Option<u32> {
 }
 
 /// Reads a whole file.
-pub(super) async fn content_crc32(store: &ObjectStoreRef, meta: &ObjectMeta) -> Result<u32, ReadError> {
+pub(crate) async fn content_crc32(store: &ObjectStoreRef, meta: &ObjectMeta) -> Result<u32, ReadError> {
     let (mut parts, mut checksum) = (store.get(&meta.location).await?.into_stream(), crc32fast::Hasher::new());
     while let Some(part) = parts.try_next().await? {
         checksum.update(&part);

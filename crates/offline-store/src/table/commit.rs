@@ -97,8 +97,11 @@ impl OfflineTable {
         Ok(self.transaction_version(stream).await?.unwrap_or(0).cast_unsigned())
     }
 
-    /// The offsets in the loaded version.
-    pub(super) async fn loaded_offsets(&mut self, streams: &[StreamId]) -> Result<HashMap<StreamId, u64>, Error> {
+    /// The offsets in the loaded version; 0 for a stream that has none.
+    ///
+    /// # Errors
+    /// Those of [`Self::offsets`].
+    pub async fn loaded_offsets(&mut self, streams: &[StreamId]) -> Result<HashMap<StreamId, u64>, Error> {
         let (transactions, mut offsets) = (self.transactions().await?, HashMap::new());
         for stream in streams {
             let now = transactions.get(&stream.to_string()).and_then(|version| version.try_into().ok()).unwrap_or(0);

@@ -14,6 +14,7 @@ use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use serde::Deserialize;
 
+use crate::layout::name_of;
 use crate::{Error, OfflineTable, Warehouse};
 
 pub(crate) const LOG_DIRECTORY: &str = "_delta_log";
@@ -24,6 +25,12 @@ pub(crate) struct LogFile {
     pub(crate) version: u64,
     pub(crate) kind: LogFileKind,
     pub(crate) meta: ObjectMeta,
+}
+
+impl LogFile {
+    pub(super) fn is_commit_of(&self, version: u64) -> bool {
+        (self.version, self.kind) == (version, LogFileKind::Commit)
+    }
 }
 
 /// In the order of the files' names.
@@ -62,19 +69,20 @@ impl Warehouse {
 }
 
 impl OfflineTable {
-    /// The file of the loaded version's commit, if it exists, and whether the log has a later version.
-    pub(super) async fn find_commit(&self) -> Result<(Option<LogFile>, bool), Error> {
-        let (version, mut commit, mut has_later) = (self.version(), None, false);
+    /// The file of the loaded version's commit, if it exists, and a file of a later version: mostly the next commit.
+    pub(super) async fn find_commit(&self) -> Result<(Option<LogFile>, Option<LogFile>), Error> {
+        let (version, mut commit, mut later) = (self.version(), None, None);
         let mut files = list_log(&self.delta.object_store(), version);
-        while !(commit.is_some() && has_later)
+        while !(commit.is_some() && later.is_some())
             && let Some(file) = files.try_next().await?
         {
-            has_later |= file.version > version;
-            if (file.version, file.kind) == (version, LogFileKind::Commit) {
+            if file.version > version {
+                later = Some(file);
+            } else if file.is_commit_of(version) {
                 commit = Some(file);
             }
         }
-        Ok((commit, has_later))
+        Ok((commit, later))
     }
 
     /// The error which says that the handle is useless, and that the table must be opened again.
@@ -189,14 +197,24 @@ pub(super) async fn first_gap(store: &dyn ObjectStore) -> Result<Option<u64>, Er
 }
 
 fn log_file(meta: ObjectMeta) -> Option<LogFile> {
-    let (version, extension) =
-        meta.location.as_ref().strip_prefix(LOG_DIRECTORY)?.strip_prefix('/')?.split_once('.')?;
+    let (version, kind) = parse_name(meta.location.as_ref().strip_prefix(LOG_DIRECTORY)?.strip_prefix('/')?)?;
+    Some(LogFile { version, kind, meta })
+}
+
+/// What a file of any table's log is; `None` for other paths.
+pub(crate) fn log_file_kind(path: &Path) -> Option<LogFileKind> {
+    let (directory, name) = path.as_ref().rsplit_once('/')?;
+    Some(parse_name(name).filter(|_| name_of(directory) == LOG_DIRECTORY)?.1)
+}
+
+fn parse_name(name: &str) -> Option<(u64, LogFileKind)> {
+    let (version, extension) = name.split_once('.')?;
     let kind = match extension {
         "json" => LogFileKind::Commit,
         _ if extension.starts_with("checkpoint.") => LogFileKind::Checkpoint,
         _ => LogFileKind::Other,
     };
-    Some(LogFile { version: version.parse().ok()?, kind, meta })
+    Some((version.parse().ok()?, kind))
 }
 
 /// The version in `_last_checkpoint`; 0 if that file is missing or damaged, which readers ignore too.

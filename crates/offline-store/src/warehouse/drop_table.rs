@@ -48,6 +48,7 @@ impl Warehouse {
             self.store_current_catalog().await?;
             self.delete_witness(group).await?;
             self.forget_imports(group).await?;
+            self.delete_verification(group).await?;
             let directory = self.group_directory(group)?;
             let others =
                 others.iter().filter(|other| other.id != group.id).filter_map(|other| self.group_directory(other).ok());

@@ -112,13 +112,13 @@ async fn table_status(
         let table = warehouse.existing_table(group).await?;
         warehouse.check_witness(group, table.as_ref()).await?;
         check_events(group, table.as_ref(), &trimmed).await?;
-        match table {
-            Some(table) => status_of_table(&table).await,
-            None => Ok(OfflineTableStatus::default()),
-        }
+        let Some(table) = table else { return Ok(OfflineTableStatus::default()) };
+        let verification = warehouse.verification(group).await?;
+        let (verified_at_ms, damaged_files) = (verification.verified_at_ms, verification.damaged_files.len() as u64);
+        Ok(OfflineTableStatus { verified_at_ms, damaged_files, ..status_of_table(&table).await? })
     };
     let status = status.await;
-    let failed = |error| OfflineTableStatus { error: with_causes(&error), ..OfflineTableStatus::default() };
+    let failed = |error: granary_offline_store::Error| OfflineTableStatus { error: with_causes(&error), ..OfflineTableStatus::default() };
     let mut status = status.unwrap_or_else(failed);
     if !may_read_files(caller, group).unwrap_or(false) {
         (status.imported, status.refused, status.removed) = (Vec::new(), Vec::new(), Vec::new());

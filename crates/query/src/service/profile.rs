@@ -11,6 +11,7 @@ use granary_sql::cancellation::Cancellation;
 use granary_statistics::{ProfileOptions, StatisticsStore};
 use granary_types::{ApiError, FeatureGroup, FeatureGroupId, FeatureOrdinal};
 
+use super::training_sets::saved::no_such_set;
 use super::{Inner, QueryService};
 use crate::Error;
 
@@ -18,6 +19,8 @@ use crate::Error;
 const TIMELINE_VALUES: usize = 4;
 /// Takes the place of the name of a service that the caller may not describe.
 pub(crate) const ANOTHER_SERVICE: &str = "(another service)";
+/// Takes the place of the name of a training set that the caller may not list.
+pub const ANOTHER_SET: &str = "(another set)";
 
 /// A profile that can be cached for all callers, because reading it takes a caller. Cheap to clone.
 #[derive(Debug, Clone)]
@@ -36,28 +39,30 @@ impl StoredProfile {
     pub fn reduced(&self) -> Self {
         Self::new(self.group, reduced(&self.profile))
     }
-
-    /// What a caller may read of the profile.
-    ///
-    /// # Errors
-    /// `Forbidden` without `ReadHistory`.
-    ///
-    /// # Panics
-    /// If the profile is that of another group.
-    pub fn for_caller(
-        mut self,
-        caller: &Caller,
-        group: &Arc<FeatureGroup>,
-    ) -> Result<Arc<FeatureGroupProfile>, ApiError> {
-        assert_eq!(self.group, group.id, "permissions are checked on the profile's own group");
-        if !caller.is_unrestricted() {
-            restrict_profile(Arc::make_mut(&mut self.profile), group, caller)?;
-        }
-        Ok(self.profile)
-    }
 }
 
 impl QueryService {
+    /// What the caller may read of a profile.
+    ///
+    /// # Errors
+    /// `Forbidden` without `ReadHistory`; those of the object store.
+    ///
+    /// # Panics
+    /// If the profile is that of another group.
+    pub async fn visible_profile(
+        &self,
+        mut stored: StoredProfile,
+        group: &Arc<FeatureGroup>,
+    ) -> Result<Arc<FeatureGroupProfile>, ApiError> {
+        assert_eq!(stored.group, group.id, "permissions are checked on the profile's own group");
+        if !self.caller.is_unrestricted() {
+            let profile = Arc::make_mut(&mut stored.profile);
+            restrict_profile(profile, group, &self.caller)?;
+            self.inner.conceal_sets(profile, &self.caller).await?;
+        }
+        Ok(stored.profile)
+    }
+
     /// The numbers for the charts of a group over time. Those of hidden features are NaN.
     ///
     /// # Errors
@@ -86,11 +91,37 @@ impl Inner {
             let group = self.current_group(&caller, Action::ReadHistory, &request.feature_group).await?;
             caller.count_query_of(group.id)?;
             let training_set = Some(request.training_set).filter(|name| !name.is_empty());
+            if let Some(name) = &training_set
+                && !self.may_name_set(&caller, name).await?
+            {
+                return Err(no_such_set(name));
+            }
             let options = ProfileOptions { training_set, written_since_us: request.written_since_us };
             let mut profile = self.profile_of(&group, options).await?;
             restrict_profile(&mut profile, &group, &caller)?;
+            self.conceal_sets(&mut profile, &caller).await?;
             Ok(profile)
         })
+    }
+
+    /// Replaces the names of the training sets that the caller may not list.
+    async fn conceal_sets(&self, profile: &mut FeatureGroupProfile, caller: &Caller) -> Result<(), Error> {
+        let mut names: Vec<&mut String> = profile.lost_baselines.iter_mut().collect();
+        for feature in &mut profile.features {
+            names.push(&mut feature.training_set);
+            names.extend(feature.drifts.iter_mut().map(|drift| &mut drift.training_set));
+        }
+        names.retain(|name| !name.is_empty());
+        let mut is_known = HashMap::new();
+        for name in names {
+            if !is_known.contains_key(name.as_str()) {
+                is_known.insert(name.clone(), self.may_name_set(caller, name).await?);
+            }
+            if !is_known[name.as_str()] {
+                ANOTHER_SET.clone_into(name);
+            }
+        }
+        Ok(())
     }
 
     /// Brings the statistics of a group up to date, and returns its whole profile. With the default options it is

@@ -10,13 +10,15 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use granary_catalog::CATALOG_BYTES_MAX;
 use granary_proto::internal::{ProcessReport, ReplicaStatus, RestorePhase};
-use granary_types::{Error, ErrorKind, NodeId, ShardId, outage};
+use granary_types::{Error, ErrorKind, NodeId, ShardId, damage, outage};
 use prost::Message;
 
 use super::{ClusterState, NodeReport, NodeStatus};
 
 /// A replica that is further behind than this would hold up the writes that need it.
 const ENTRIES_BEHIND_MAX: u64 = 1_000;
+/// How much longer than the flush interval an event may wait for its commit.
+const LAG_MS_MAX: u64 = 20_000;
 const META: u32 = 0;
 const LOST_CLUSTER: &str = "if the nodes have lost their disks, create nothing, run `granary restore`, and restart the other \
                             processes: see docs/operations/lost-cluster.md";
@@ -179,6 +181,16 @@ impl ClusterState {
         problems
     }
 
+    /// The history is further behind than the compactors' settings explain.
+    fn lag_problem(&self) -> Option<Problem> {
+        let flush_interval_ms = self.processes.iter().filter_map(|process| process.flush_interval_ms).max()?;
+        let lag_ms = self.history_lag_ms();
+        (lag_ms > flush_interval_ms.saturating_add(LAG_MS_MAX)).then(|| {
+            let action = "check the compactor's log and processors, and the latency of the object store";
+            Problem::new(format!("the history lags behind the online store: seconds={}", lag_ms / 1_000), action)
+        })
+    }
+
     /// The problems of the object store, the backup and the tables. An outage is one problem, whatever fails because of it.
     fn offline_problems(&self) -> Vec<Problem> {
         let unusable = self.processes.iter().find(|process| !process.object_store_failure.is_empty()).map(|it| {
@@ -188,6 +200,10 @@ impl ClusterState {
         let refusal = unusable.as_ref().and_then(|problem| outage::refusal(&problem.what));
         let mut problems: Vec<_> = unusable.into_iter().chain(self.backup_problems()).collect();
         problems.extend(self.failing_tables().into_iter().map(table_problem));
+        // Each of the others explains a lag.
+        if problems.is_empty() {
+            problems.extend(self.lag_problem());
+        }
         if let Some(what) = problems.iter().find_map(|problem| outage::find(&problem.what)).map(str::to_owned) {
             problems.retain(|problem| outage::find(&problem.what).is_none() && !problem.what.contains(BACKUP_IS_OLD));
             problems.insert(0, Problem::new(what, STORE_UNAVAILABLE));
@@ -473,6 +489,10 @@ fn table_problem(line: &str) -> Problem {
     if let Some(((group, _), code)) = line.split_once(": ").zip(outage::kms_error_code(line)) {
         return Problem::new(format!("offline table: {group}: S3 refuses the KMS key: code={code}"), KMS_KEY_REFUSED);
     }
+    if let Some(group) = damage::group_of_status_line(line) {
+        let action = format!("`granary offline verify {group}` names them, and says how to repair the table");
+        return Problem::new(format!("offline table: {line}"), &action);
+    }
     let action = match outage::refusal(line) {
         Some(_) => STORE_REFUSES,
         None => "the compactor tries again; see docs/operations/offline-store.md if the table lost history",
@@ -620,6 +640,18 @@ mod tests {
         let NodeReport::Replicas(replicas) = &mut state.nodes[0].report else { unreachable!("it is healthy") };
         replicas[1].change_log_last = 1;
         assert_eq!(problems(&state), ["no compactor reports to the nodes, so the offline store falls behind"]);
+    }
+
+    #[test]
+    fn a_history_that_lags_beyond_the_flush_interval_is_a_problem() {
+        let mut state = healthy();
+        let NodeReport::Replicas(replicas) = &mut state.nodes[0].report else { unreachable!("it is healthy") };
+        replicas[1].change_log_age_ms = 31_000;
+        for (flush_interval_ms, expected) in [(5_000, 1), (60_000, 0)] {
+            let flush_interval_ms = Some(flush_interval_ms);
+            state.processes = vec![ProcessReport { role: "dev".to_owned(), flush_interval_ms, ..Default::default() }];
+            assert_eq!(problems(&state), ["the history lags behind the online store: seconds=31"][..expected]);
+        }
     }
 
     fn router(name: &str, uptime_ms: u64) -> ProcessReport {

@@ -206,10 +206,13 @@ keys! {
              shards at a time, and each at least every sixteenth time.",
         external_files_scan_interval: Duration = compactor().external_files_scan_interval =>
             "How often each feature group's directory is scanned for Parquet files that other programs wrote there, \
-             to import them into its table; 0s disables it.",
+             to import them into its table. Idle groups take turns: eight at a time, and each at least every \
+             twentieth time. 0s disables it.",
         maintenance_interval: Duration = compactor().maintenance_interval =>
             "How often the compactor combines small files and applies retention; it vacuums every 36th time. Tables \
              with a directory per hour, as SageMaker's API creates them, are not combined. 0s disables all of it.",
+        scrub_interval: Duration = compactor().scrub_interval =>
+            "How often the compactor reads each table, at 8 MiB/s, to find damaged files; 0s disables it.",
         statistics_interval: Duration = compactor().statistics_interval =>
             "Shortest time between two updates of the statistics, drift and expectations of all groups. With 0s they \
              are only updated on request.",

@@ -4,6 +4,8 @@
 //! functions ([`Arithmetic`]). These use DataFusion's types and code where possible, but return an error on overflow,
 //! and have Trino's rules for intervals. Comparisons of floats follow IEEE 754 for NaN and -0.0 ([`compare_floats`]).
 
+pub(crate) mod chain;
+
 use std::hash::Hash;
 use std::sync::Arc;
 
@@ -16,7 +18,6 @@ use arrow::datatypes::{
 use datafusion::common::{DFSchema, ScalarValue};
 use datafusion::error::{DataFusionError, Result};
 use datafusion::logical_expr::binary::BinaryTypeCoercer;
-use datafusion::logical_expr::expr::ScalarFunction;
 use datafusion::logical_expr::planner::{ExprPlanner, PlannerResult, RawBinaryExpr};
 use datafusion::logical_expr::{
     ColumnarValue, Expr, ExprSchemable, Operator, ReturnFieldArgs, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl,
@@ -37,7 +38,7 @@ use crate::type_names::type_name;
 #[derive(Debug)]
 pub(crate) struct ArithmeticPlanner {
     /// The functions for [`OPERATORS`].
-    functions: [Arc<ScalarUDF>; 5],
+    functions: [Arc<Arithmetic>; 5],
     is_nan: Arc<ScalarUDF>,
 }
 
@@ -47,8 +48,7 @@ const OPERATORS: [Operator; 5] =
 impl ArithmeticPlanner {
     pub(crate) fn new(dialect: Dialect) -> Self {
         let signature = Signature::user_defined(Volatility::Immutable);
-        let function =
-            |operator| Arc::new(ScalarUDF::from(Arithmetic { operator, dialect, signature: signature.clone() }));
+        let function = |operator| Arc::new(Arithmetic { operator, dialect, signature: signature.clone() });
         Self { functions: OPERATORS.map(function), is_nan: is_nan() }
     }
 }
@@ -67,10 +67,7 @@ impl ExprPlanner for ArithmeticPlanner {
             return Ok(PlannerResult::Planned(exact_interval(left)));
         }
         Ok(match at {
-            Some(at) => {
-                let function = Arc::clone(&self.functions[at]);
-                PlannerResult::Planned(Expr::ScalarFunction(ScalarFunction::new_udf(function, vec![left, right])))
-            }
+            Some(at) => PlannerResult::Planned(chain::apply(left, &self.functions[at], right)),
             None if compares => compare_floats(RawBinaryExpr { op, left, right }, schema, &self.is_nan),
             None => PlannerResult::Original(RawBinaryExpr { op, left, right }),
         })
@@ -349,19 +346,25 @@ impl ScalarUDFImpl for Arithmetic {
     }
 
     fn invoke_with_args(&self, args: ScalarFunctionArgs) -> Result<ColumnarValue> {
-        let [left, right] = args.args.as_slice() else {
-            return Err(DataFusionError::Internal("an operator has two sides".to_owned()));
-        };
+        let sides = args.args.try_into().map_err(|_| DataFusionError::Internal("an operator has two sides".to_owned()));
+        self.evaluate(sides?, args.number_rows)
+    }
+}
+
+impl Arithmetic {
+    /// Applies the operator to sides whose types are coerced.
+    fn evaluate(&self, sides: [ColumnarValue; 2], rows: usize) -> Result<ColumnarValue> {
+        let [left, right] = &sides;
         let operation = self.operation(&left.data_type(), &right.data_type())?;
         if matches!(operation.kind, OperationKind::DataFusion) {
             if operation.result == DataType::Date32 && (has_time(left)? || has_time(right)?) {
                 return Err(invalid(TIME_PLUS_DATE));
             }
-            let result = self.evaluate_checked([left, right], args.number_rows)?;
+            let result = self.evaluate_checked([left, right], rows)?;
             return if operation.result.is_decimal() { result.cast_to(&operation.result, None) } else { Ok(result) };
         }
         let scalars = [left, right].iter().all(|side| matches!(side, ColumnarValue::Scalar(_)));
-        let arrays = ColumnarValue::values_to_arrays(&args.args)?;
+        let arrays = ColumnarValue::values_to_arrays(&sides)?;
         let [left, right] = [&arrays[0], &arrays[1]];
         let values = match operation.kind {
             OperationKind::ScaleInterval(scale, Side::Left) => scaled(left, right, scale)?,
@@ -377,9 +380,7 @@ impl ScalarUDFImpl for Arithmetic {
         }
         Ok(ColumnarValue::Array(values))
     }
-}
 
-impl Arithmetic {
     /// Evaluates DataFusion's operator, which fails on overflow, over a batch with the two sides.
     fn evaluate_checked(&self, sides: [&ColumnarValue; 2], rows: usize) -> Result<ColumnarValue> {
         let (mut fields, mut columns) = (Vec::new(), Vec::new());

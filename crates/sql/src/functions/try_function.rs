@@ -85,7 +85,8 @@ fn evaluate(expression: &LambdaArgument, from: usize, count: usize, kind: &DataT
     let part = |columns: &[ArrayRef]| Ok(columns.iter().map(|column| column.slice(from, count)).collect());
     match expression.evaluate(&[&rows], part).and_then(|values| values.into_array(count)) {
         Ok(values) => Ok(values),
-        // Errors of other kinds, such as exhausted memory, end the query.
+        // Exhausted memory, and errors that are not those of a value, end the query.
+        Err(error) if matches!(error.find_root(), DataFusionError::ResourcesExhausted(_)) => Err(error),
         Err(error) if of_datafusion(&error).kind != ErrorKind::Invalid => Err(error),
         Err(_) if count <= 1 => Ok(new_null_array(kind, count)),
         Err(_) => {

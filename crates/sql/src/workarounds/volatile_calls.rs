@@ -12,12 +12,16 @@ use std::sync::Arc;
 
 use datafusion::common::config::ConfigOptions;
 use datafusion::common::tree_node::{Transformed, TreeNode};
-use datafusion::common::{JoinType, Result};
+use datafusion::common::{JoinType, Result, plan_err};
 use datafusion::logical_expr::expr_rewriter::NamePreserver;
 use datafusion::logical_expr::utils::{conjunction, split_conjunction_owned};
 use datafusion::logical_expr::{Aggregate, Expr, Filter, LogicalPlan, Projection, Volatility, Window};
 use datafusion::optimizer::AnalyzerRule;
 use datafusion::prelude::ident;
+
+/// DataFusion would compute the call once for each row of one side, and no filter after the join can take its place.
+const VOLATILE_OUTER_JOIN: &str = "only the ON of an inner join can have a function such as random(): make its value a column \
+                                   of a subquery";
 
 /// The analyzer rule.
 #[derive(Debug)]
@@ -31,9 +35,10 @@ impl AnalyzerRule for PinVolatileCalls {
                 let input = filtered(Arc::unwrap_or_clone(filter.input), stable)?;
                 filter_by_columns(input, volatile).map(Transformed::yes)
             }
-            LogicalPlan::Join(mut join)
-                if join.join_type == JoinType::Inner && join.filter.as_ref().is_some_and(Expr::is_volatile) =>
-            {
+            LogicalPlan::Join(mut join) if join.filter.as_ref().is_some_and(Expr::is_volatile) => {
+                if join.join_type != JoinType::Inner {
+                    return plan_err!("{VOLATILE_OUTER_JOIN}");
+                }
                 let (stable, volatile) = split(join.filter.take().expect("the guard has seen it"));
                 join.filter = conjunction(stable);
                 filter_by_columns(LogicalPlan::Join(join), volatile).map(Transformed::yes)

@@ -239,8 +239,7 @@ impl Inner {
         let mut sets = Vec::new();
         for mut set in self.all_sets().await? {
             if !is_owner(caller, &set)? {
-                let may_read = |group: Arc<FeatureGroup>| crate::may_read_files(caller, &group).unwrap_or(false);
-                if !self.groups_of(&set).into_iter().all(|group| group.is_some_and(may_read)) {
+                if !self.may_read_groups_of(caller, &set) {
                     continue;
                 }
                 set.labels.clear();
@@ -250,6 +249,20 @@ impl Inner {
         }
         sets.sort_by_key(|set| std::cmp::Reverse(set.created_at_ms));
         Ok(sets)
+    }
+
+    /// Whether [`Self::visible_sets`] has the set of this name, or would have it if it existed.
+    pub(in crate::service) async fn may_name_set(&self, caller: &Caller, name: &str) -> Result<bool, Error> {
+        if caller.may(Action::ChangePolicies, Resource::Cluster)? {
+            return Ok(true);
+        }
+        let Some(set) = self.read_document(&self.set_path(name)?).await? else { return Ok(false) };
+        Ok(is_owner(caller, &set)? || self.may_read_groups_of(caller, &set))
+    }
+
+    fn may_read_groups_of(&self, caller: &Caller, set: &SavedTrainingSet) -> bool {
+        let may_read = |group: Arc<FeatureGroup>| crate::may_read_files(caller, &group).unwrap_or(false);
+        self.groups_of(set).into_iter().all(|group| group.is_some_and(may_read))
     }
 
     /// Deletes the labels of the sets that read a group and cannot be rebuilt. They are of no use, and have
@@ -549,7 +562,7 @@ fn is_owner(caller: &Caller, set: &SavedTrainingSet) -> Result<bool, ApiError> {
     Ok(set.created_by == principal_of(caller) || caller.may(Action::ChangePolicies, Resource::Cluster)?)
 }
 
-pub(super) fn no_such_set(name: &str) -> Error {
+pub(in crate::service) fn no_such_set(name: &str) -> Error {
     ApiError::new(ErrorKind::NotFound, format!("training set {name:?} does not exist")).into()
 }
 

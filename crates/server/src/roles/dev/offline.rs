@@ -84,6 +84,7 @@ impl Services {
         let background = runtime.background();
         let settings = parts.with_part_of_memory(COMPACTOR_MEMORY_PERCENT).compactor();
         let flush_requests = Arc::clone(&settings.flush_requests);
+        crate::roles::offline::compactor::report_flush_interval(&security.reporter, config);
         let compactor =
             Compactor::new(background.clone(), catalog.clone(), Arc::clone(&warehouse), settings, registry)?;
         health.watch_writes(&background, &compactor, Arc::clone(&warehouse));

@@ -8,6 +8,7 @@ use granary_runtime::Runtime;
 
 use super::store::{OfflineStore, offline_readiness};
 use super::store_health::StoreHealth;
+use crate::roles::reporter::Reporter;
 use crate::config::Config;
 use crate::roles::ports::{Probes, serve, wait_for_stop};
 use crate::roles::process::{Process, follow_catalog};
@@ -28,6 +29,7 @@ pub(crate) async fn run(config: Config, runtime: Runtime) -> anyhow::Result<()> 
         warehouse = store.open(&parts, &config.node.data_dir, &runtime, &catalog, &registry) => warehouse?,
         stopped = wait_for_stop(&runtime) => return stopped,
     };
+    report_flush_interval(&security.reporter, &config);
     let compactor = Compactor::new(runtime.clone(), catalog, Arc::clone(&warehouse), parts.compactor(), &registry)?;
     health.watch_writes(&runtime, &compactor, warehouse);
     tracing::info!("the compactor is running");
@@ -42,4 +44,10 @@ pub(crate) async fn run(config: Config, runtime: Runtime) -> anyhow::Result<()> 
     );
     server.await.context("serve probes")?;
     stopped
+}
+
+/// Tells `granary status` which lag of the history is normal.
+pub(crate) fn report_flush_interval(reporter: &Reporter, config: &Config) {
+    let millis = config.compactor.flush_interval.as_millis().try_into().ok();
+    reporter.add(move |report| report.flush_interval_ms = millis);
 }

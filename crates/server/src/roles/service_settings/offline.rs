@@ -26,6 +26,7 @@ impl ServiceSettings<'_> {
             poll_interval: self.config.compactor.poll_interval,
             external_files_scan_interval: self.config.compactor.external_files_scan_interval,
             maintenance_interval: self.config.compactor.maintenance_interval,
+            scrub_interval: self.config.compactor.scrub_interval,
             statistics_interval: self.config.compactor.statistics_interval,
             iceberg_interval: self.config.compactor.iceberg_interval,
             backup: Some(self.backup()),

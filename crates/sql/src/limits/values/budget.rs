@@ -3,7 +3,7 @@
 //! Each call in a plan is charged for the largest batch of results that it has returned, until the plan is dropped. The budget
 //! is not part of the memory pool: a sort fills that pool before it spills, and the expressions below the sort must go on.
 //!
-//! A refusal is `ResourcesExhausted`, which `TRY` does not turn into null.
+//! A refusal is `ResourcesExhausted`, which `TRY` does not turn into null. Unless other queries are its cause, it is final.
 
 use std::hash::{Hash, Hasher};
 use std::sync::atomic::Ordering::Relaxed;
@@ -11,6 +11,8 @@ use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::sync::{Arc, OnceLock};
 
 use datafusion::error::{DataFusionError, Result};
+
+use crate::errors::NEVER_FITS;
 
 /// The least memory that the limits are derived from. It also applies where there is no `query.memory_limit`.
 const MEMORY_BYTES_MIN: usize = 64 << 20;
@@ -111,8 +113,7 @@ impl Budget {
             return Ok(());
         }
         let function = function.trim_start_matches("granary_");
-        let message =
-            format!("{what} too large for query.memory_limit: operation={function} bytes={bytes} limit={limit}");
+        let message = format!("{what} {NEVER_FITS} operation={function} bytes={bytes} limit={limit}");
         self.refusal.get_or_init(|| message.clone());
         Err(DataFusionError::ResourcesExhausted(message))
     }

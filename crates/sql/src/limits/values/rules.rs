@@ -24,6 +24,7 @@ use super::patterns::PatternMatch;
 use super::sizes::{SMALL_BYTES, can_be_large, fixed_bytes, scalar_bytes};
 use super::windows::LimitedAggregate;
 use crate::functions::arithmetic::Arithmetic;
+use crate::functions::arithmetic::chain::Chain;
 use crate::limits::inlined_size::copied_bytes;
 use crate::plans::expressions::with_same_name;
 
@@ -185,6 +186,7 @@ fn is_exempt(call: &ScalarFunction) -> bool {
     let function = call.func.inner();
     // Finding the type of each operator in a long sum would be slow. DataFusion recognizes the named functions by their types.
     function.is::<Arithmetic>()
+        || function.is::<Chain>()
         || function.is::<Limited>()
         || function.is::<SizeCheck>()
         || matches!(call.name(), "get_field" | "input_file_name")
