@@ -65,6 +65,17 @@ tests:
       - {expr: *FilesNotImported, eval_time: 20m, exp_samples: [{value: 1}]}
       - {expr: *FilesNotImported, eval_time: 25m, exp_samples: []}
 
+  - name: a damaged file that is restored
+    interval: 1m
+    input_series:
+      - series: granary_compactor_damaged_files{job="granary"}
+        values: 0 1x4 0
+    promql_expr_test:
+      - expr: &TableDamaged count(ALERTS{alertname="GranaryTableDamaged", alertstate="firing"})
+        eval_time: 3m
+        exp_samples: [{value: 1}]
+      - {expr: *TableDamaged, eval_time: 7m, exp_samples: []}
+
   - name: moves for over six hours
     interval: 1m
     input_series:

@@ -254,7 +254,9 @@ impl AccessKeys {
         if active.iter().any(|key| key.principal() != active[0].principal()) {
             let ids: Vec<_> = active.iter().map(|key| key.id.as_str()).collect();
             let ids = ids.join(",");
-            return Err(Error::invalid(format!("the keys of {name:?} have different roles, so name one key: ids={ids}")));
+            return Err(Error::invalid(format!(
+                "the keys of {name:?} have different roles, so name one key: ids={ids}"
+            )));
         }
         Ok(keys.first().copied())
     }

@@ -103,9 +103,7 @@ impl Decision {
     fn is_allowed(&self) -> bool {
         matches!(
             self,
-            Self::Unrestricted
-                | Self::MetricsScraper { is_allowed: true }
-                | Self::ByPolicies(Verdict::Permitted(_))
+            Self::Unrestricted | Self::MetricsScraper { is_allowed: true } | Self::ByPolicies(Verdict::Permitted(_))
         )
     }
 
@@ -444,7 +442,11 @@ impl Caller {
 
     fn require(&self, action: Action, resource: Resource<'_>) -> Result<HiddenFeatures, Error> {
         let (decision, hidden) = self.decide(action, resource)?;
-        if decision.is_allowed() { Ok(hidden) } else { Err(self.refuse_by(decision.statement(), action, resource, &decision.reason())) }
+        if decision.is_allowed() {
+            Ok(hidden)
+        } else {
+            Err(self.refuse_by(decision.statement(), action, resource, &decision.reason()))
+        }
     }
 
     fn decide(&self, action: Action, resource: Resource<'_>) -> Result<(Decision, HiddenFeatures), Error> {

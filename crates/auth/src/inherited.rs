@@ -25,7 +25,9 @@ pub(crate) fn policies(principals: &BTreeSet<&str>, prefixes: &[String], now_ms:
     }
     let policy = |(text, number)| Policy {
         name: if number == 1 { NAME.to_owned() } else { format!("{NAME}-{number}") },
-        text: format!("// Keeps the permissions from before the upgrade. Grant narrower ones, and delete this policy.\n{text}"),
+        text: format!(
+            "// Keeps the permissions from before the upgrade. Grant narrower ones, and delete this policy.\n{text}"
+        ),
         updated_by: crate::CLUSTER.to_owned(),
         updated_at_ms: now_ms,
     };
@@ -36,5 +38,7 @@ fn statement(condition: &str) -> String {
     let privileged = Action::ALL.iter().filter(|action| action.is_privileged());
     let privileged: Vec<_> = privileged.map(|action| format!("Action::{:?}", action.name())).collect();
     let privileged = privileged.join(", ");
-    format!("permit (principal, action, resource)\nwhen {{\n  {condition}\n}}\nunless {{ action in [{privileged}] }};\n")
+    format!(
+        "permit (principal, action, resource)\nwhen {{\n  {condition}\n}}\nunless {{ action in [{privileged}] }};\n"
+    )
 }

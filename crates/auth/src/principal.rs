@@ -66,7 +66,8 @@ impl Principal {
         if is_iam_role_name(&self.name) {
             return self.name.to_string();
         }
-        let start: String = self.name.chars().take(31).map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
+        let start: String =
+            self.name.chars().take(31).map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
         let hash = Md5::new().chain_update(self.name.len().to_be_bytes()).chain_update(&*self.name).finalize();
         format!("{start}-{hash:x}")
     }

@@ -39,7 +39,8 @@ impl ClosedHistoriesCopier {
     /// Copies at the start, which covers an upgrade and a restore, and then now and again.
     pub(crate) async fn run(self) {
         loop {
-            let copied = Box::pin(self.copy()).await.inspect_err(|error| tracing::debug!(%error, "copy closed histories"));
+            let copied =
+                Box::pin(self.copy()).await.inspect_err(|error| tracing::debug!(%error, "copy closed histories"));
             self.client.runtime().sleep(if copied.is_ok() { REPAIR_INTERVAL } else { RETRY_INTERVAL }).await;
         }
     }

@@ -115,7 +115,8 @@ mod tests {
     fn every_principal_has_a_valid_role_of_its_own() {
         let names =
             ["a-b", "a:b", "a/b", "spiffe://example.org/ns/serving/sa/a", "spiffe://example.org/ns/serving/sa/b"];
-        let roles = std::collections::BTreeSet::from(names.map(|name| Principal::new(name, []).expect("valid").iam_role()));
+        let roles =
+            std::collections::BTreeSet::from(names.map(|name| Principal::new(name, []).expect("valid").iam_role()));
         assert_eq!(roles.len(), names.len());
         assert!(roles.contains("a-b") && roles.iter().all(|role| is_iam_role_name(role)), "{roles:?}");
     }

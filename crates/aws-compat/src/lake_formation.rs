@@ -33,7 +33,13 @@ pub(crate) struct LakeFormation {
 }
 
 impl LakeFormation {
-    pub(crate) fn new(runtime: Runtime, documents: &Documents, glue: Glue, copier: ClosedHistoriesCopier, account_id: &str) -> Self {
+    pub(crate) fn new(
+        runtime: Runtime,
+        documents: &Documents,
+        glue: Glue,
+        copier: ClosedHistoriesCopier,
+        account_id: &str,
+    ) -> Self {
         let permissions = Permissions::new(documents.clone(), glue.caller(), account_id);
         let locations = Locations::new(documents.clone());
         Self { runtime, glue, permissions, locations, copier, account_id: account_id.to_owned() }

@@ -108,7 +108,13 @@ impl AwsServices {
     }
 
     fn lake_formation(&self, caller: Caller) -> LakeFormation {
-        LakeFormation::new(self.runtime.clone(), &self.documents, self.glue(caller), self.copier.clone(), &self.settings.account_id)
+        LakeFormation::new(
+            self.runtime.clone(),
+            &self.documents,
+            self.glue(caller),
+            self.copier.clone(),
+            &self.settings.account_id,
+        )
     }
 }
 

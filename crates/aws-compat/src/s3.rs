@@ -354,7 +354,9 @@ impl S3 {
             Method::GET if request.has("versions") => return Err(S3Error::not_implemented("versions of objects")),
             Method::GET => (Action::S3ListBucket, self.list_objects(request).boxed()),
             Method::HEAD => (Action::S3ListBucket, self.head_bucket(bucket).boxed()),
-            Method::PUT if request.has("policy") => (Action::S3PutBucketPolicy, self.put_bucket_policy(request).boxed()),
+            Method::PUT if request.has("policy") => {
+                (Action::S3PutBucketPolicy, self.put_bucket_policy(request).boxed())
+            }
             Method::PUT if request.parameters.is_empty() => {
                 (Action::S3CreateBucket, self.create_bucket(bucket).boxed())
             }

@@ -9,9 +9,9 @@ use granary_types::ClusterId;
 use object_store::ObjectStore;
 use object_store::path::Path;
 
-use crate::error::CANNOT_RESTORE;
 use crate::archive::LOG;
 use crate::data_keys::DataKeys;
+use crate::error::CANNOT_RESTORE;
 use crate::{Archive, Error, Inventory};
 
 /// The directory of a backup. Cheap to clone.
@@ -94,7 +94,11 @@ impl Repository {
             has_plain_states |= self.keys.wrapping.is_configured() && self.begins_unencrypted(&inventory).await?;
             inventory.exclude_damaged(&verification);
             status.problems = inventory.problems();
-            if !verification.is_proven && !verification.problems.is_empty() && verification.damaged_log.is_empty() && status.problems.is_empty() {
+            if !verification.is_proven
+                && !verification.problems.is_empty()
+                && verification.damaged_log.is_empty()
+                && status.problems.is_empty()
+            {
                 // The listing does not show what has failed, so only later bases count.
                 inventory.bases.retain(|base| base.taken_at_ms > verification.began_at_ms);
             }
@@ -104,7 +108,8 @@ impl Repository {
             let periods = inventory.periods().await?;
             // New bases have made the newest state restorable again since the verification.
             let has_healed = periods.last().is_some_and(|last| last.until_ms > verification.began_at_ms);
-            let is_news = |it: &String| !status.problems.contains(it) && !(has_healed && it.starts_with(CANNOT_RESTORE));
+            let is_news =
+                |it: &String| !status.problems.contains(it) && !(has_healed && it.starts_with(CANNOT_RESTORE));
             let found: Vec<_> = verification.problems.into_iter().filter(is_news).collect();
             status.problems.extend(found);
             status.restorable.extend(periods);

@@ -66,7 +66,11 @@ impl Scrubber {
             let (groups, mut has_failed) = (std::mem::take(&mut *due.lock()), false);
             for group in groups {
                 if let Err(error) = self.runtime.run_outside_simulation(self.scrub_table(&group)).await {
-                    tracing::warn!(group = group.name, error = with_causes(&error), "scrub offline table, retrying later");
+                    tracing::warn!(
+                        group = group.name,
+                        error = with_causes(&error),
+                        "scrub offline table, retrying later"
+                    );
                     has_failed = true;
                 }
             }

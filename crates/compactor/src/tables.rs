@@ -28,7 +28,12 @@ pub(crate) struct Tables {
 
 impl Tables {
     pub(crate) fn new(publisher: Arc<MetadataPublisher>, metrics: &Metrics, open_max: usize) -> Self {
-        let failing = FailingTables { tables: Arc::default(), not_imported: Arc::default(), damaged: Arc::default(), metrics: metrics.clone() };
+        let failing = FailingTables {
+            tables: Arc::default(),
+            not_imported: Arc::default(),
+            damaged: Arc::default(),
+            metrics: metrics.clone(),
+        };
         Self { trim_points: TrimPoints::default(), failing, publisher, open: HashMap::new(), open_max, uses: 0 }
     }
 

@@ -41,7 +41,8 @@ impl Context {
             return Err(ApiError::new(ErrorKind::NotFound, message).into());
         }
         for group in &groups {
-            caller.authorize_operation(granary_auth::Operation::of(Action::DropFeatureGroup), Resource::Group(group))?;
+            caller
+                .authorize_operation(granary_auth::Operation::of(Action::DropFeatureGroup), Resource::Group(group))?;
         }
         Ok(self.drop_operation(request, groups))
     }

@@ -185,7 +185,9 @@ impl Context {
         let group = self.query.current_group(caller, Action::WriteHistory, &options.feature_group).await?;
         group.check_not_view("loaded")?;
         match merged_features(&group, &options.merged_features)? {
-            Some(merged) => caller.protected_features(&group)?.check_writable(merged, "leave the feature out of the merge")?,
+            Some(merged) => {
+                caller.protected_features(&group)?.check_writable(merged, "leave the feature out of the merge")?
+            }
             None => _ = caller.authorize_operation(granary_auth::Operation::LOAD, Resource::Group(&group))?,
         }
         check_path_name("the id of a load", &options.load_id)?;

@@ -182,7 +182,9 @@ fn writes_rows(kind: JobKind) -> bool {
         // A kind that this build does not know may write.
         JobKind::Load | JobKind::Revert | JobKind::Run | JobKind::Unspecified => true,
         // The commit of a backfill fails after an erasure.
-        JobKind::Backfill | JobKind::Purge | JobKind::Drop | JobKind::Optimize | JobKind::Vacuum | JobKind::Verify => false,
+        JobKind::Backfill | JobKind::Purge | JobKind::Drop | JobKind::Optimize | JobKind::Vacuum | JobKind::Verify => {
+            false
+        }
     }
 }
 

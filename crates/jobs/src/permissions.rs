@@ -62,7 +62,9 @@ impl Permissions {
         caller.authorize(self.action, Resource::Group(group))?;
         match &self.features {
             FeatureRights::Removal => caller.authorize_removal(group),
-            FeatureRights::WholeRows(written) if *written == group.reference() => caller.authorize_operation(Operation::LOAD, Resource::Group(group)).map(drop),
+            FeatureRights::WholeRows(written) if *written == group.reference() => {
+                caller.authorize_operation(Operation::LOAD, Resource::Group(group)).map(drop)
+            }
             FeatureRights::Merge { written, protected } => {
                 let now = caller.protected_features(group)?;
                 let written = written.iter().filter_map(|name| group.schema.by_name(name)).map(|it| it.ordinal);

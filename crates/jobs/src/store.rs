@@ -324,7 +324,8 @@ fn without_records(mut job: Job, mentions: Option<&Mentions>) -> Job {
             revert.examples_beyond_retention.clear();
         }
         Some(Outcome::Purge(receipt)) => texts.extend(&mut receipt.not_reached),
-        Some(Outcome::Drop(_) | Outcome::Optimize(_) | Outcome::Vacuum(_) | Outcome::Verify(_) | Outcome::Runs(_)) | None => {}
+        Some(Outcome::Drop(_) | Outcome::Optimize(_) | Outcome::Vacuum(_) | Outcome::Verify(_) | Outcome::Runs(_))
+        | None => {}
     }
     for text in texts.into_iter().filter(|text| mentions.is_none_or(|mentions| mentions.are_in(text))) {
         ERASED.clone_into(text);

@@ -34,7 +34,8 @@ impl Context {
 
 async fn verify(job: &RunningJob, mut table: OfflineTable) -> Result<VerifyTableResponse, Error> {
     job.counted_step("read the files", table.file_sizes()?.len(), "files");
-    let VerifySummary { files, bytes, files_without_checksums, damaged_files } = table.verify(&|| job.advance(1)).await?;
+    let VerifySummary { files, bytes, files_without_checksums, damaged_files } =
+        table.verify(&|| job.advance(1)).await?;
     let damaged_count = damaged_files.len() as u64;
     let damaged_files = damaged_files.into_iter().take(LISTED_FILES_MAX).map(String::from).collect();
     Ok(VerifyTableResponse { files, bytes, files_without_checksums, damaged_count, damaged_files })

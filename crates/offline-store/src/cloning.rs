@@ -17,8 +17,8 @@ use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 
 use self::objects::{Copier, clear};
-use crate::layout::store_path;
 use crate::file_tags::import_stamp;
+use crate::layout::store_path;
 use crate::table::log::{LogFileKind, last_checkpoint, list_log};
 use crate::warehouse::PURGED_RECORDS;
 use crate::{Error, OfflineTable, Warehouse};

@@ -313,7 +313,9 @@ impl OfflineTable {
                 }
                 Ok(file) => checked_files.push(file),
                 Err(Rejection::Unreadable(error)) if error.damaged_path().is_none() => return Err(error),
-                Err(Rejection::Unreadable(_)) => refused.push((meta, "its bytes do not match its checksums".to_owned())),
+                Err(Rejection::Unreadable(_)) => {
+                    refused.push((meta, "its bytes do not match its checksums".to_owned()))
+                }
                 Err(Rejection::NotYet) => {
                     scan.outdated.remove(meta.location.as_ref());
                     scan.is_partial = true;

@@ -79,7 +79,8 @@ impl Seal {
                 _ => return Err(Damaged),
             }
         }
-        let metadata = footer.len().checked_sub(END_LEN).map(|len| ParquetMetaDataReader::decode_metadata(&footer[..len]));
+        let metadata =
+            footer.len().checked_sub(END_LEN).map(|len| ParquetMetaDataReader::decode_metadata(&footer[..len]));
         match metadata {
             Some(Ok(metadata)) if !is_sealed(&metadata) => Ok(None),
             _ => Err(Damaged),

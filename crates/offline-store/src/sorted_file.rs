@@ -14,13 +14,13 @@ use parquet::arrow::arrow_writer::{ArrowColumnChunk, ArrowColumnWriter, compute_
 use parquet::file::metadata::KeyValue;
 use parquet::schema::types::ColumnPath;
 
-use crate::{Error, seal};
 use crate::blocking::run_blocking;
 use crate::data_skipping::Statistics;
 use crate::file_tags::latest_stamp_of;
 use crate::markers::Markers;
 use crate::parquet_file::{BASE_VERSION, BATCH_ROWS, SAMPLE_ROWS, file_schema, writer_properties};
 use crate::schema::{EVENT_NANOS, EVENT_TIME, WRITE_STAMP};
+use crate::{Error, seal};
 
 /// How many row groups of a file are encoded at a time.
 const ROW_GROUPS_IN_FLIGHT: usize = 3;

@@ -82,7 +82,8 @@ impl OfflineTable {
             let checks: Vec<_> = files.iter().map(|(file, crc32)| self.verify_file(file, *crc32)).collect();
             let findings = stream::iter(checks).buffered(FILES_IN_FLIGHT).inspect(|_| progress());
             let findings: Vec<Finding> = findings.try_collect().await?;
-            let with = |finding| files.iter().zip(&findings).filter(move |(_, it)| **it == finding).map(|(it, _)| &it.0);
+            let with =
+                |finding| files.iter().zip(&findings).filter(move |(_, it)| **it == finding).map(|(it, _)| &it.0);
             let damaged = with(Finding::Damaged).map(|file| file.location.clone()).collect();
             let summary = VerifySummary {
                 files: files.len() as u64,

@@ -129,7 +129,8 @@ impl Layout {
         // A group without a majority cannot change its members.
         let movable = self.groups.iter().filter(|(_, it)| !it.is_moving && 2 * it.healthy() > it.replicas.len());
         let moves = movable.flat_map(|(shard, group)| {
-            let of_replicas = group.replicas.iter().filter_map(|replica| self.move_of(*shard, group, *replica, &counts));
+            let of_replicas =
+                group.replicas.iter().filter_map(|replica| self.move_of(*shard, group, *replica, &counts));
             of_replicas.chain(self.growth_of(*shard, group, &counts)).map(|planned| {
                 let gain = planned.from.zip(planned.to).map_or(0, |(from, to)| counts.excess(from, to));
                 ((planned.reason, group.healthy(), planned.shard != ShardId::META, Reverse(gain)), planned)

@@ -32,9 +32,7 @@ impl PartialDecision {
     fn complete(&self, context: RequestContext<'_>) -> Verdict {
         match self.remaining.as_deref() {
             None => self.verdict.clone(),
-            Some((policies, entities)) => {
-                evaluate(policies, entities, Some(context)).max(self.verdict.clone())
-            }
+            Some((policies, entities)) => evaluate(policies, entities, Some(context)).max(self.verdict.clone()),
         }
     }
 }

@@ -38,8 +38,7 @@ fn entity_of(resource: Resource<'_>, arn_prefix: &str) -> Entity {
     let aliases = tags.iter().map(|(key, value)| text(&case_insensitive_tag(key), value));
     let tags: BTreeMap<_, _> = tags.iter().map(|(key, value)| text(key, value)).chain(aliases).collect();
     let attributes = [text("name", name), text("arn", &arn), text("lower_case_arn", &arn.to_lowercase())];
-    Entity::new_with_tags(uid_of(resource), attributes, parent_of(resource), tags)
-        .expect("texts can be evaluated")
+    Entity::new_with_tags(uid_of(resource), attributes, parent_of(resource), tags).expect("texts can be evaluated")
 }
 
 /// A principal, an action and a resource, with everything that a policy can read about them.

@@ -12,8 +12,8 @@ mod write;
 
 pub use computed::{expression_from_wire, expression_to_wire, view_from_wire, view_to_wire};
 pub use error::{
-    RETRY_PUSHBACK, authentication_status, error_of_status, is_connection_refused, kind_code, kind_of_code, kind_of_status, never_connected,
-    outcome_code, retry_after_of, status_of,
+    RETRY_PUSHBACK, authentication_status, error_of_status, is_connection_refused, kind_code, kind_of_code,
+    kind_of_status, never_connected, outcome_code, retry_after_of, status_of,
 };
 pub use feature_group::{
     feature_group_from_wire, feature_group_to_wire, features_from_wire, ttl_from_wire, ttl_to_wire, type_from_wire,

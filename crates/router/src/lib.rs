@@ -182,7 +182,9 @@ impl Router {
                 let before = *sender.borrow();
                 sender.send_if_modified(|value| std::mem::replace(value, now) || now);
                 match (before, now) {
-                    (false, true) => tracing::error!("no majority of the nodes can be reached, so the router is not ready"),
+                    (false, true) => {
+                        tracing::error!("no majority of the nodes can be reached, so the router is not ready")
+                    }
                     (true, false) => tracing::info!("a majority of the nodes can be reached again"),
                     _ => {}
                 }

@@ -247,7 +247,8 @@ async fn catalog_of(seed: &str, options: &Options, at_once: bool) -> anyhow::Res
     let opened = timeout(options.timeout, meta.watch_catalog(WatchCatalogRequest { after_version: 0, at_once })).await;
     let mut stream = opened.map_err(|_| errors::timed_out(seed))?.map_err(|status| error(&status))?.into_inner();
     // A node whose replica of the meta group is empty sends nothing after the headers.
-    let first = timeout(options.timeout, stream.message()).await.unwrap_or(Ok(None)).map_err(|status| error(&status))?;
+    let first =
+        timeout(options.timeout, stream.message()).await.unwrap_or(Ok(None)).map_err(|status| error(&status))?;
     Ok(first.ok_or_else(|| Error::new(ErrorKind::Unavailable, format!("{seed} has no catalog yet")))?)
 }
 
@@ -258,7 +259,8 @@ async fn node_status(catalog: &Catalog, node: &Node, options: &Options) -> NodeS
         meta.status(StatusRequest {}).await.map(tonic::Response::into_inner)
     };
     let response = timeout(options.timeout, request).await.unwrap_or_else(|late| Err(Status::from_error(late.into())));
-    let is_silent = response.as_ref().is_err_and(|it| std::error::Error::source(it).is_some() && !is_connection_refused(it));
+    let is_silent =
+        response.as_ref().is_err_and(|it| std::error::Error::source(it).is_some() && !is_connection_refused(it));
     let response = response.map_err(|status| errors::of_node_status(address, &status));
     let own = response.as_ref().ok().filter(|status| status.cluster == catalog.cluster && status.node == id);
     let memory_bytes = own.map_or((0, 0), |status| (status.memory_used_bytes, status.memory_limit_bytes));

@@ -37,7 +37,10 @@ fn protect_tree(path: &Path, metadata: &Metadata) -> io::Result<()> {
     if let Ok(entries) = fs::read_dir(path) {
         for entry in entries {
             let path = entry?.path();
-            unless_gone(fs::symlink_metadata(&path).and_then(|it| if it.is_symlink() { Ok(()) } else { protect_tree(&path, &it) }))?;
+            unless_gone(
+                fs::symlink_metadata(&path)
+                    .and_then(|it| if it.is_symlink() { Ok(()) } else { protect_tree(&path, &it) }),
+            )?;
         }
     }
     remove_shared_bits(path, metadata)

@@ -17,9 +17,9 @@ mod controller;
 mod corked;
 pub mod dev;
 mod flood_threads;
+mod inherited_policies;
 #[cfg(feature = "kafka")]
 mod kafka;
-mod inherited_policies;
 mod key_uses;
 #[cfg(feature = "offline")]
 mod kms;

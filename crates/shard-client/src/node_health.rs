@@ -115,7 +115,8 @@ impl NodeHealth {
             let state = Box::pin(health.probe(node)).await;
             health.record(node, state);
             let now = health.runtime.instant();
-            let has_recovered = |link: &Link| link.failed_at.is_none_or(|at| now >= at + health.settings.probe_interval);
+            let has_recovered =
+                |link: &Link| link.failed_at.is_none_or(|at| now >= at + health.settings.probe_interval);
             {
                 let mut suspects = health.suspects.lock();
                 if state == LinkState::Direct && suspects.get(&node).is_some_and(has_recovered) {
@@ -136,7 +137,9 @@ impl NodeHealth {
         match (std::mem::replace(&mut link.state, state), state) {
             (before, _) if before == state => {}
             (_, LinkState::Direct) => tracing::info!(%node, "a node responds again"),
-            (_, LinkState::Relayed(relay)) => tracing::warn!(%node, %relay, "lost contact with a node, except by a relay"),
+            (_, LinkState::Relayed(relay)) => {
+                tracing::warn!(%node, %relay, "lost contact with a node, except by a relay")
+            }
             (_, state) => tracing::warn!(%node, ?state, "lost contact with a node"),
         }
     }
@@ -145,7 +148,8 @@ impl NodeHealth {
     async fn probe(&self, node: NodeId) -> LinkState {
         let view = Arc::clone(&self.catalog.borrow());
         let Some(channel) = self.channel(&view, node) else { return LinkState::Direct };
-        let (mut direct, mut relayed) = (std::pin::pin!(self.ask(channel)), std::pin::pin!(self.find_relay(&view, node)));
+        let (mut direct, mut relayed) =
+            (std::pin::pin!(self.ask(channel)), std::pin::pin!(self.find_relay(&view, node)));
         let relay = tokio::select! {
             biased;
             state = &mut direct => match state {
@@ -171,7 +175,11 @@ impl NodeHealth {
         let ask = |relay: NodeId| async move {
             let channel = self.channel(view, relay)?.relaying_to(node.0);
             let call = async { ShardClient::new(channel).read_shards(ReadShardsRequest::default()).await };
-            timeout(self.settings.attempt_timeout - RELAY_DELAY.min(self.settings.attempt_timeout / 2), call).await.ok()?.ok().map(|_| relay)
+            timeout(self.settings.attempt_timeout - RELAY_DELAY.min(self.settings.attempt_timeout / 2), call)
+                .await
+                .ok()?
+                .ok()
+                .map(|_| relay)
         };
         let mut answers: FuturesUnordered<_> = relays.into_iter().take(RELAYS_MAX).map(ask).collect();
         while let Some(answer) = answers.next().await {

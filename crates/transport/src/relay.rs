@@ -58,7 +58,8 @@ impl Relay {
     async fn pass_on(self, request: Request<Body>) -> Result<Response<Body>, Status> {
         let (mut parts, body) = request.into_parts();
         let target = parts.headers.remove(TARGET_HEADER).and_then(|id| id.to_str().ok()?.parse().ok());
-        let channel = target.and_then(&*self.0).ok_or_else(|| Status::unavailable("the relay does not know the node"))?;
+        let channel =
+            target.and_then(&*self.0).ok_or_else(|| Status::unavailable("the relay does not know the node"))?;
         let path = parts.uri.path().strip_prefix(&format!("/{}", Self::NAME)).and_then(|path| path.parse().ok());
         parts.uri = path.ok_or_else(|| Status::invalid_argument("the path of a relayed call is invalid"))?;
         // The channel presents the credentials of this node.

@@ -91,7 +91,10 @@ const OUTCOME_UNKNOWN: &str = "the outcome is unknown";
 impl Error {
     /// An error of the kind `Unknown` before the deadline: a retry was refused for `reason` after a response was lost.
     pub fn outcome_unknown(reason: &str) -> Self {
-        Self::new(ErrorKind::Unknown, format!("{OUTCOME_UNKNOWN}, and an earlier attempt may have been applied: {reason}"))
+        Self::new(
+            ErrorKind::Unknown,
+            format!("{OUTCOME_UNKNOWN}, and an earlier attempt may have been applied: {reason}"),
+        )
     }
 
     /// Whether the request has run out of time.

@@ -10,9 +10,9 @@ use serde_json::{Map, Value, json};
 use super::{Database, Glue, Table, normalized_name, not_found, store_failed};
 use crate::access::{self, audited};
 use crate::json::{AwsError, JsonResult, epoch_seconds, operation_name, paginate, parse_body};
-use crate::table_permissions::open_to_everybody;
 use crate::registered_locations::LocationSet;
 use crate::table_permissions::Permission;
+use crate::table_permissions::open_to_everybody;
 
 /// The most items of a page, as on AWS.
 const PAGE_MAX: usize = 100;

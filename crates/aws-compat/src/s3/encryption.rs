@@ -12,7 +12,10 @@ impl S3 {
     /// The store through which the object at `path`, and its parts, are written.
     pub(super) fn store_for(&self, path: &Path) -> Result<Arc<dyn ObjectStore>, S3Error> {
         let Some(group) = self.encrypting_group(path) else { return Ok(Arc::clone(self.documents.store())) };
-        self.paths.warehouse().group_store(&group).map_err(|error| S3Error::new(500, "InternalError", error.to_string()))
+        self.paths
+            .warehouse()
+            .group_store(&group)
+            .map_err(|error| S3Error::new(500, "InternalError", error.to_string()))
     }
 
     /// The group with a KMS key whose table has this path.

@@ -17,7 +17,8 @@ impl Request {
     /// object is encrypted anyway.
     pub(super) fn check_restrictions(&self, account_id: &str, kms_key: Option<&str>) -> Result<(), S3Error> {
         let headers = self.call.headers.iter().map(|(name, value)| (name.as_str(), value.to_str().unwrap_or("?")));
-        for (name, value) in headers.chain(self.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str()))) {
+        for (name, value) in headers.chain(self.parameters.iter().map(|(name, value)| (name.as_str(), value.as_str())))
+        {
             let name = name.to_ascii_lowercase();
             let is_met = match name.as_str() {
                 "x-amz-expected-bucket-owner" | "x-amz-source-expected-bucket-owner" if value != account_id => {
@@ -46,5 +47,7 @@ pub(super) fn check_bucket_policy(policy: &[u8]) -> Result<(), S3Error> {
     if statements.is_empty() {
         return Ok(());
     }
-    Err(S3Error::not_implemented("bucket policies: restrict access with `granary access put` or `granary access import`"))
+    Err(S3Error::not_implemented(
+        "bucket policies: restrict access with `granary access put` or `granary access import`",
+    ))
 }

@@ -10,7 +10,10 @@ use granary_proto::internal::{RaiseClusterVersion, SetDraining, SetPreferredLead
 use granary_types::mutants::{Mutant, is_planted};
 use granary_types::{Error, ErrorKind, NodeId, ShardId};
 
-use crate::{CLUSTER_VERSION, CatalogState, DENY_BY_DEFAULT_VERSION, FOUNDING_NODE_MAX, GROWTH_AND_RELAY_VERSION, ReplicaEntry, ReplicaMove};
+use crate::{
+    CLUSTER_VERSION, CatalogState, DENY_BY_DEFAULT_VERSION, FOUNDING_NODE_MAX, GROWTH_AND_RELAY_VERSION, ReplicaEntry,
+    ReplicaMove,
+};
 
 /// Whether this build may apply the change, and the entries that follow it.
 pub(super) fn is_supported(change: &Change) -> bool {
@@ -81,7 +84,11 @@ impl CatalogState {
         let shard = ShardId(command.shard);
         let to_node = (command.to_node != 0).then(|| self.known_node(command.to_node)).transpose()?;
         match self.membership.moves.get(&shard) {
-            Some(moving) if (moving.from.map_or(0, |it| it.replica.0), moving.to_node) == (command.from_replica, to_node) => return Ok(()),
+            Some(moving)
+                if (moving.from.map_or(0, |it| it.replica.0), moving.to_node) == (command.from_replica, to_node) =>
+            {
+                return Ok(());
+            }
             Some(moving) if !is_planted(Mutant::StartsSecondMove) => {
                 let message = format!("another replica of shard {shard} is being moved: move={}", moving.id);
                 return Err(Error::new(ErrorKind::InUse, message));

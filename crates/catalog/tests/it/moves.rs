@@ -149,7 +149,8 @@ fn entries_of_policies_keep_their_meaning() {
 #[test]
 fn only_a_cluster_of_the_first_release_inherits_policies_and_only_once() {
     let policies = vec![granary_proto::v1::Policy { name: "p".into(), ..Default::default() }];
-    let inherit = || Command::InheritPolicies(granary_proto::internal::InheritedPolicies { policies: policies.clone() });
+    let inherit =
+        || Command::InheritPolicies(granary_proto::internal::InheritedPolicies { policies: policies.clone() });
     for (first_version, inherited) in [(12, 1), (CLUSTER_VERSION, 0)] {
         let mut meta = cluster(first_version);
         assert_eq!(meta.kind(raise(CLUSTER_VERSION)), DONE);

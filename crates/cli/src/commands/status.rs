@@ -32,7 +32,8 @@ const PROBLEMS_SHOWN_MAX: usize = 20;
 
 pub(super) async fn run(args: &StatusArgs, config: &Config, global: &Global) -> anyhow::Result<()> {
     let seeds = global::seeds(&args.seeds, config, global);
-    let state = ClusterState::fetch(seeds, &global.nodes.with_timeout(global.nodes.timeout.min(STATUS_TIMEOUT))).await?;
+    let state =
+        ClusterState::fetch(seeds, &global.nodes.with_timeout(global.nodes.timeout.min(STATUS_TIMEOUT))).await?;
     let output = Output::new(global.output);
     if let Some(node) = args.can_stop {
         return can_stop(node, &state, output);

@@ -31,7 +31,8 @@ pub(crate) fn show(visit: &Visit) -> Result<Page, Error> {
 }
 
 fn question(visit: &Visit) -> Markup {
-    let [principal, roles, group, address] = ["principal", "roles", "group", "address"].map(|name| visit.parameter(name).trim());
+    let [principal, roles, group, address] =
+        ["principal", "roles", "group", "address"].map(|name| visit.parameter(name).trim());
     html! {
         section {
             h2 { "What may a principal do?" }

@@ -34,11 +34,10 @@ pub(crate) async fn list(visit: &Visit) -> Result<Page, Error> {
             .extend(visit.caller.may(Action::DescribeFeatureGroup, Resource::Group(group))?.then(|| Arc::clone(group)));
     }
     let profiles = visit.console.profiles.of(&groups).await;
-    let rows = groups
-        .into_iter()
-        .zip(profiles)
-        .map(|(group, profile)| row(visit, group, profile))
-        .collect::<Result<Vec<_>, _>>()?;
+    let mut rows = Vec::new();
+    for (group, profile) in groups.into_iter().zip(profiles) {
+        rows.push(row(visit, group, profile).await?);
+    }
     let is_listed = |log: &FeatureGroup| rows.iter().any(|row| row.group.id == log.id);
     let skewed = super::monitoring::skew_findings(visit, &super::services::visible_services(visit)?, is_listed)?;
     let (shown, pages) = paginate(visit, &rows);

@@ -95,7 +95,9 @@ impl<'a> BulkWriter<'a> {
 
     /// The permissions that each piece needs.
     pub(crate) fn authorize(caller: &Caller, group: &Arc<FeatureGroup>) -> Result<(), ApiError> {
-        caller.authorize_operation(granary_auth::Operation::of(Action::BatchWriteRecord), Resource::Group(group)).map(drop)
+        caller
+            .authorize_operation(granary_auth::Operation::of(Action::BatchWriteRecord), Resource::Group(group))
+            .map(drop)
     }
 
     /// Asks the shards which stamps new rows may have: later than all acknowledged writes, and not far ahead of any shard.

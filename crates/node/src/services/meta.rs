@@ -377,7 +377,9 @@ fn shard_status(replicas: &Replicas, replica: &Replica) -> internal::ReplicaStat
         change_log_last: log.last_sequence,
         change_log_trimmed: log.trimmed_sequence,
         change_log_bytes: log.bytes,
-        change_log_age_ms: log.oldest_sealed_at.map_or(0, |at| replica.runtime().now_nanos().saturating_sub(at.0) / 1_000_000),
+        change_log_age_ms: log
+            .oldest_sealed_at
+            .map_or(0, |at| replica.runtime().now_nanos().saturating_sub(at.0) / 1_000_000),
         state_hash: digest.map(|digest| format!("{:032x}", digest.state_hash)).unwrap_or_default(),
         state_hash_index: digest.map_or(0, |digest| digest.index),
         change_log_digest: digest

@@ -25,7 +25,8 @@ pub fn with_aws_defaults(mut builder: AmazonS3Builder) -> AmazonS3Builder {
     let region = region.or_else(|| block_on(ProfileFileRegionProvider::new().region()));
     let region = region.unwrap_or(Region::from_static(DEFAULT_REGION));
     if builder.get_config_value(&AmazonS3ConfigKey::Endpoint).is_none()
-        && let Some(url) = block_on(aws_config::from_env().region(region.clone()).no_credentials().load()).endpoint_url()
+        && let Some(url) =
+            block_on(aws_config::from_env().region(region.clone()).no_credentials().load()).endpoint_url()
     {
         builder = builder.with_endpoint(url).with_allow_http(url.starts_with("http://"));
     }

@@ -59,8 +59,12 @@ pub(super) fn open(url: &Url, options: BTreeMap<String, String>) -> Result<Bucke
             let store = builder.clone().build()?;
             Bucket { kms: Some(KmsClients::new(builder, &store)), store: LongTransfers::over(store) }
         }
-        ObjectStoreScheme::GoogleCloudStorage => without_kms(LongTransfers::over(configured!(GoogleCloudStorageBuilder).build()?)),
-        ObjectStoreScheme::MicrosoftAzure => without_kms(LongTransfers::over(configured!(MicrosoftAzureBuilder).build()?)),
+        ObjectStoreScheme::GoogleCloudStorage => {
+            without_kms(LongTransfers::over(configured!(GoogleCloudStorageBuilder).build()?))
+        }
+        ObjectStoreScheme::MicrosoftAzure => {
+            without_kms(LongTransfers::over(configured!(MicrosoftAzureBuilder).build()?))
+        }
         _ => return Err(Error::NotSupported { source: "neither a directory nor a bucket that is known".into() }),
     })
 }

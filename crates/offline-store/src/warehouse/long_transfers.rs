@@ -10,8 +10,8 @@ use futures::stream::{self, BoxStream};
 use futures::{StreamExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{
-    CopyOptions, GetOptions, GetResult, GetResultPayload, ListResult, MultipartUpload, ObjectMeta, ObjectStore, PutMode,
-    PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
+    CopyOptions, GetOptions, GetResult, GetResultPayload, ListResult, MultipartUpload, ObjectMeta, ObjectStore,
+    PutMode, PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 
 /// The size of the parts of an upload. With two in flight, 5 Mbit/s are enough for the timeout of 30 s.
@@ -29,7 +29,8 @@ impl LongTransfers {
 
     async fn put_in_parts(&self, location: &Path, bytes: Bytes, options: PutMultipartOptions) -> Result<PutResult> {
         let mut upload = self.0.put_multipart_opts(location, options).await?;
-        let parts: Vec<_> = bytes.chunks(PART_BYTES).map(|part| upload.put_part(bytes.slice_ref(part).into())).collect();
+        let parts: Vec<_> =
+            bytes.chunks(PART_BYTES).map(|part| upload.put_part(bytes.slice_ref(part).into())).collect();
         if let Err(error) = stream::iter(parts).buffered(PARTS_IN_FLIGHT).try_collect::<()>().await {
             upload.abort().await.ok();
             return Err(error);
@@ -61,7 +62,8 @@ impl Download {
                 Err(error) if !self.has_progressed || self.meta.e_tag.is_none() => return Err(error),
                 Err(_) => {
                     let (range, if_match) = (Some(self.left.clone().into()), self.meta.e_tag.clone());
-                    let rest = self.store.get_opts(&self.meta.location, GetOptions { range, if_match, ..Default::default() });
+                    let rest =
+                        self.store.get_opts(&self.meta.location, GetOptions { range, if_match, ..Default::default() });
                     (self.body, self.has_progressed) = (rest.await?.into_stream(), false);
                 }
             }

@@ -148,13 +148,14 @@ impl VerifyingStore {
         };
         let Fetched { meta, attributes, range, bytes } = self.read_part(path, wanted.clone(), options).await?;
         let end = wanted.end.min(meta.size);
-        let rest = stream::try_unfold((self.clone(), path.clone(), range.end), move |(store, path, start)| async move {
-            if start >= end {
-                return Ok(None);
-            }
-            let part = store.read_part(&path, start..end, GetOptions::default()).await?;
-            Ok(Some((part.bytes, (store, path, part.range.end))))
-        });
+        let rest =
+            stream::try_unfold((self.clone(), path.clone(), range.end), move |(store, path, start)| async move {
+                if start >= end {
+                    return Ok(None);
+                }
+                let part = store.read_part(&path, start..end, GetOptions::default()).await?;
+                Ok(Some((part.bytes, (store, path, part.range.end))))
+            });
         let payload = GetResultPayload::Stream(stream::iter([Ok(bytes)]).chain(rest).boxed());
         Ok(GetResult { payload, meta, range: range.start..end, attributes })
     }

@@ -51,7 +51,9 @@ fn new_nodes_get_their_part_of_replicas_and_leaders_with_the_fewest_moves() {
 
 #[test]
 fn groups_grow_to_the_largest_odd_number_that_is_wanted_and_has_nodes() {
-    for (seeds, nodes, wanted_replicas, expected) in [(1, 2, 3, 1), (1, 3, 3, 3), (2, 3, 3, 3), (1, 4, 5, 3), (1, 6, 5, 5)] {
+    for (seeds, nodes, wanted_replicas, expected) in
+        [(1, 2, 3, 1), (1, 3, 3, 3), (2, 3, 3, 3), (1, 4, 5, 3), (1, 6, 5, 5)]
+    {
         let mut layout = Layout { wanted_replicas, ..layout(seeds, nodes, 4, seeds as usize) };
         layout.plan().for_each(drop);
         assert!(layout.groups.values().all(|group| group.replicas.len() == expected), "{layout:?}");
@@ -73,7 +75,8 @@ fn a_damaged_replica_stays_on_its_node_only_if_there_is_no_other() {
     for (nodes, to) in [(3, 2), (4, 4)] {
         let mut layout = layout(3, nodes, 1, 3);
         set_health(&mut layout, 1, 2, Health::Lost);
-        let repair = PlannedMove { shard: ShardId(1), from: Some(NodeId(2)), to: Some(NodeId(to)), reason: Reason::Repair };
+        let repair =
+            PlannedMove { shard: ShardId(1), from: Some(NodeId(2)), to: Some(NodeId(to)), reason: Reason::Repair };
         assert_eq!(layout.plan().collect::<Vec<_>>(), [repair]);
     }
 }

@@ -82,7 +82,9 @@ impl<'a> Arn<'a> {
     /// Notes why a permission may reach less than on AWS.
     fn note_limits(&self, report: &mut Report) {
         for (setting, value) in self.places() {
-            report.note_once(&format!("ARNs with {value:?} allow something only if this matches the cluster's {setting}"));
+            report.note_once(&format!(
+                "ARNs with {value:?} allow something only if this matches the cluster's {setting}"
+            ));
         }
         if self.service == "glue" && (self.resource == "catalog" || self.resource.starts_with("database")) {
             report.note_once(
@@ -91,7 +93,9 @@ impl<'a> Arn<'a> {
             );
         }
         if self.resource.strip_prefix("feature-group/").is_some_and(|name| name.contains(char::is_alphabetic)) {
-            report.note_once("an Allow is case-sensitive, and needs the name of a feature group exactly as it was created");
+            report.note_once(
+                "an Allow is case-sensitive, and needs the name of a feature group exactly as it was created",
+            );
         }
     }
 }

@@ -84,9 +84,13 @@ fn a_grant_opens_only_its_groups_and_only_to_its_grantee() {
         (GrantedRole::Writer, [true, true, false]),
         (GrantedRole::Owner, [true, true, true]),
     ] {
-        for (grantee, pattern, applies) in
-            [("ann", "users", true), ("role:r", "u*", true), ("ann", "user", false), ("r", "*", false), ("a\"n", "*", false)]
-        {
+        for (grantee, pattern, applies) in [
+            ("ann", "users", true),
+            ("role:r", "u*", true),
+            ("ann", "user", false),
+            ("r", "*", false),
+            ("a\"n", "*", false),
+        ] {
             let grant = Grant::new(grantee, role, pattern).expect("valid names");
             policy::validate(&grant.policy_name(), &grant.policy_text(), None).expect("a valid policy");
             let (ann, group) = (caller(&with_policy(&grant.policy_text()), "ann", "r", false), group("a"));
@@ -107,7 +111,8 @@ fn an_explanation_has_all_that_its_operation_needs() {
         (forbid(r#"action == Action::"PutRecord", resource"#), "UpdateRecord Revert"),
     ] {
         let (ann, group) = (caller(&with_policy(&text), "ann", "r", false), group("a"));
-        let all = "DeleteRecord PurgeRecord DropFeatureGroup WriteHistory Load Revert ReadHistory Sql UpdateRecord Vacuum";
+        let all =
+            "DeleteRecord PurgeRecord DropFeatureGroup WriteHistory Load Revert ReadHistory Sql UpdateRecord Vacuum";
         for name in all.split(' ') {
             let found = ann.explain(Operation::find(name).expect(name), Resource::Group(&group)).expect(name);
             let is_denied = denied.split(' ').any(|it| it == name);
@@ -120,7 +125,8 @@ fn an_explanation_has_all_that_its_operation_needs() {
 #[test]
 fn an_explanation_asks_for_the_address_only_if_it_is_read() {
     let inside = r#"unless { context.source_ip.isInRange(ip("10.0.0.0/8")) };"#;
-    let access = with_policy(&format!(r#"{EVERYTHING} forbid (principal, action in Action::"Write", resource) {inside}"#));
+    let access =
+        with_policy(&format!(r#"{EVERYTHING} forbid (principal, action in Action::"Write", resource) {inside}"#));
     let explain = |action, address: Option<[u8; 4]>| {
         let ann = access.impersonate("ann", &[], address.map(Into::into), false).expect("a valid name");
         ann.explain(Operation::of(action), Resource::Group(&group("a"))).map(|it| it.is_allowed).map_err(|it| it.kind)

@@ -95,7 +95,9 @@ fn is_limit(status: &Status) -> bool {
 /// Whether the machine has answered that no process listens there.
 pub fn is_connection_refused(status: &Status) -> bool {
     let mut causes = std::iter::successors(std::error::Error::source(status), |error| error.source());
-    causes.any(|it| it.downcast_ref::<std::io::Error>().is_some_and(|it| it.kind() == std::io::ErrorKind::ConnectionRefused))
+    causes.any(|it| {
+        it.downcast_ref::<std::io::Error>().is_some_and(|it| it.kind() == std::io::ErrorKind::ConnectionRefused)
+    })
 }
 
 /// The code of a kind in batch errors and on the command line.

@@ -118,7 +118,10 @@ async fn table_status(
         Ok(OfflineTableStatus { verified_at_ms, damaged_files, ..status_of_table(&table).await? })
     };
     let status = status.await;
-    let failed = |error: granary_offline_store::Error| OfflineTableStatus { error: with_causes(&error), ..OfflineTableStatus::default() };
+    let failed = |error: granary_offline_store::Error| OfflineTableStatus {
+        error: with_causes(&error),
+        ..OfflineTableStatus::default()
+    };
     let mut status = status.unwrap_or_else(failed);
     if !may_read_files(caller, group).unwrap_or(false) {
         (status.imported, status.refused, status.removed) = (Vec::new(), Vec::new(), Vec::new());

@@ -71,7 +71,8 @@ impl Router {
             // Roles, and the principals of tokens and certificates, are not known in advance.
             None if allow_unknown || name.contains(':') => Ok((role, name.clone())),
             None => {
-                let message = format!("no access key has the id or the principal {name:?}; a role is written role:NAME");
+                let message =
+                    format!("no access key has the id or the principal {name:?}; a role is written role:NAME");
                 Err(Error::new(ErrorKind::NotFound, message))
             }
         }

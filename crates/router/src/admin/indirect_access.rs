@@ -49,7 +49,8 @@ pub(super) fn authorize(caller: &Caller, catalog: &CatalogView, command: &Comman
             catalog.group(&it.feature_group).map_or(Ok(()), |group| caller.authorize_removal(group))
         }
         Command::DeleteFeatureGroup(it) => {
-            let delete = |group| caller.authorize_operation(Operation::of(Action::DeleteFeatureGroup), Resource::Group(group));
+            let delete =
+                |group| caller.authorize_operation(Operation::of(Action::DeleteFeatureGroup), Resource::Group(group));
             versions(&it.name).into_iter().try_for_each(|group| delete(group).map(drop))
         }
         Command::UpdateTags(UpdateTags { request: Some(it) }) => {

@@ -113,7 +113,11 @@ impl ClusterState {
     fn replica_count_problem(&self, groups: &[Group]) -> Option<Problem> {
         let wanted = self.nodes.iter().map(|node| node.configured_replicas as usize).max()?;
         let fewest = groups.iter().min_by_key(|group| group.members.len()).filter(|it| it.members.len() < wanted)?;
-        let what = format!("{} has {} of the {wanted} replicas that cluster.replicas asks for", fewest.name(), fewest.members.len());
+        let what = format!(
+            "{} has {} of the {wanted} replicas that cluster.replicas asks for",
+            fewest.name(),
+            fewest.members.len()
+        );
         let usable = self.nodes.iter().filter(|node| !self.membership().draining_nodes.contains(&node.id)).count();
         let action = match usable < wanted {
             true => "add nodes, which get the missing replicas; or set cluster.replicas lower for all nodes",
@@ -125,7 +129,10 @@ impl ClusterState {
     /// The node that leads a shard and is in contact with its majority.
     pub fn leader_of(&self, shard: u32) -> Option<u64> {
         let group = self.groups().into_iter().find(|group| group.shard == shard)?;
-        let leaders = group.members.iter().filter_map(|node| Some((self.replica(&group, *node).filter(|it| leads(it))?.term, *node)));
+        let leaders = group
+            .members
+            .iter()
+            .filter_map(|node| Some((self.replica(&group, *node).filter(|it| leads(it))?.term, *node)));
         leaders.max().map(|(_, node)| node).filter(|_| self.may_have_majority(&group))
     }
 

@@ -69,7 +69,10 @@ impl Kms {
         let region = region.filter(|region| region.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-'));
         let region = region.context("the key has no region, set encryption.kms_region")?;
         let no_retries = RetryConfig { max_retries: 0, ..RetryConfig::default() };
-        let aws = granary_offline_store::with_aws_defaults(aws.with_region(&region)).with_bucket_name("unused").with_retry(no_retries).build()?;
+        let aws = granary_offline_store::with_aws_defaults(aws.with_region(&region))
+            .with_bucket_name("unused")
+            .with_retry(no_retries)
+            .build()?;
         let credential = aws.credentials().get_credential().await.context("find credentials")?;
 
         let url = self.endpoint.clone().unwrap_or_else(|| format!("https://kms.{region}.amazonaws.com/"));

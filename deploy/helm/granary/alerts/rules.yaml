@@ -223,6 +223,13 @@ groups:
         annotations:
           summary: "{{ $value }} offline tables have lost acknowledged events."
           runbook_url: docs/operations/runbooks/GranaryTableLostData.md
+      - alert: GranaryTableDamaged
+        expr: max by (job) (granary_compactor_damaged_files{job="granary"}) > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $value }} files of offline tables are damaged or gone."
+          runbook_url: docs/operations/runbooks/GranaryTableDamaged.md
       - alert: GranaryFilesNotImported
         expr: max by (job) (granary_compactor_files_not_imported{job="granary"}) > 0
         for: 15m

@@ -52,6 +52,9 @@ pub(super) fn check(config: &Config, mut rule: impl FnMut(bool, String)) {
     );
     if let Some(url) = &config.object_store.url {
         let error = granary_offline_store::Warehouse::location_of(url).err();
-        rule(error.is_none(), format!("object_store.url: {}", error.map(|error| error.to_string()).unwrap_or_default()));
+        rule(
+            error.is_none(),
+            format!("object_store.url: {}", error.map(|error| error.to_string()).unwrap_or_default()),
+        );
     }
 }

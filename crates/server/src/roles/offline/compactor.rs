@@ -8,10 +8,10 @@ use granary_runtime::Runtime;
 
 use super::store::{OfflineStore, offline_readiness};
 use super::store_health::StoreHealth;
-use crate::roles::reporter::Reporter;
 use crate::config::Config;
 use crate::roles::ports::{Probes, serve, wait_for_stop};
 use crate::roles::process::{Process, follow_catalog};
+use crate::roles::reporter::Reporter;
 use crate::roles::service_settings::ServiceSettings;
 
 /// Runs a compactor until the process is asked to stop.

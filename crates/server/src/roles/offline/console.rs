@@ -11,7 +11,6 @@ use crate::channels::Options;
 use crate::cluster::{ClusterState, NodeReport, NodeStatus, STATUS_TIMEOUT};
 use crate::roles::security::Security;
 
-
 /// The routes of the console of the cluster that has these nodes.
 pub(crate) fn routes(
     query: &GuardedQueryService,

@@ -89,7 +89,9 @@ impl ServiceSettings<'_> {
     pub async fn warehouse(&self, data_dir: &Path) -> anyhow::Result<Arc<Warehouse>> {
         let url = self.warehouse_url(data_dir)?;
         for url in [&url].into_iter().chain(&self.config.backup.url) {
-            if let Some(directory) = Url::parse(url).ok().and_then(|url| url.to_file_path().ok().filter(|_| url.scheme() == "file")) {
+            if let Some(directory) =
+                Url::parse(url).ok().and_then(|url| url.to_file_path().ok().filter(|_| url.scheme() == "file"))
+            {
                 private_files::create_privately();
                 private_files::protect_all(&directory).with_context(|| format!("make {url} private"))?;
             }

@@ -10,7 +10,9 @@ use arrow::datatypes::DataType;
 use datafusion::common::internal_err;
 use datafusion::error::Result;
 use datafusion::logical_expr::expr::ScalarFunction;
-use datafusion::logical_expr::{ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility};
+use datafusion::logical_expr::{
+    ColumnarValue, Expr, ScalarFunctionArgs, ScalarUDF, ScalarUDFImpl, Signature, Volatility,
+};
 
 use super::Arithmetic;
 use crate::cancellation::check_cancelled;
@@ -95,7 +97,10 @@ impl ScalarUDFImpl for Chain {
         let Some(first) = operands.next() else { return internal_err!("a chain has operands") };
         self.operators.iter().zip(operands).try_fold(first, |left, (function, right)| {
             let operation = function.operation(&left.data_type(), &right.data_type())?;
-            function.evaluate([left.cast_to(&operation.left, None)?, right.cast_to(&operation.right, None)?], call.number_rows)
+            function.evaluate(
+                [left.cast_to(&operation.left, None)?, right.cast_to(&operation.right, None)?],
+                call.number_rows,
+            )
         })
     }
 }
