@@ -11,13 +11,13 @@ image:
 
 target:
   # With https:// the Jobs use TLS.
-  endpoint: http://granary:7460
+  endpoint: https://granary:7460
   # If it is empty, the offline store is not checked.
-  queryEndpoint: http://granary-query:7462
+  queryEndpoint: https://granary-query:7462
   # A secret with an access key, and the names of its two entries. An empty name sends no key.
   accessKey: {secret: granary-keys, idKey: admin-id, secretKey: admin-secret}
-  # A secret with the roots to trust. Only this entry is mounted.
-  ca: {secret: "", key: ca.crt}
+  # A secret with the roots to trust. Only this entry is mounted. Leave the name empty without TLS.
+  ca: {secret: granary-tls, key: ca.crt}
 
 # Measures throughput and latency.
 bench:
