@@ -44,6 +44,7 @@ LANES = [
     Lane("aws", 6, "api aws-compat", tests="aws/ sagemaker/"),
     Lane("sql", 4, "expressions query sql",
          tests="sql/ offline/test_distributed.py offline/test_flight_sql.py offline/test_queries.py"),
+    Lane("buckets", 5, "", "crates/offline-store/src/warehouse Cargo.lock", tests="offline/test_other_buckets.py"),
     Lane("offline", 10, "columns compactor drift ingest jobs offline-store query statistics views",
          "docs/guides/clients.md", tests="offline/"),
     Lane("recovery", 8, f"{FORMATS} restore store*", "proto/ docs/operations/lost-cluster.md", tests="recovery/"),

@@ -94,6 +94,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .btree_map(".feast")
         .btree_map(".granary.v1.ViewRun")
         .btree_map(".granary.internal.v1.Catalog")
+        .btree_map(".granary.internal.v1.ClosedHistories")
         .btree_map(".granary.internal.v1.SetWarehouse")
         .btree_map(".granary.internal.v1.SourceInheritance")
         .btree_map(".granary.internal.v1.StatisticsManifest")

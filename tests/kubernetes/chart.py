@@ -7,6 +7,7 @@ import subprocess
 import yaml
 
 CHART = pathlib.Path(__file__).parents[2] / "deploy/helm/granary"
+CERT_MANAGER = ["cert-manager.io/v1"]
 
 
 class HelmError(Exception):
@@ -23,7 +24,8 @@ def helm(cluster, *arguments, values=None):
     return done.stdout
 
 
-def render(cluster, values=None, namespace="default", chart=CHART):
+def render(cluster, values=None, namespace="default", chart=CHART, apis=()):
     """The chart's objects by `Kind/name`. The cluster need not run."""
-    objects = yaml.safe_load_all(helm(cluster, "template", "granary", chart, "-n", namespace, values=values))
+    flags, values = [f"--api-versions={api}" for api in apis], {"trial": True, **(values or {})}
+    objects = yaml.safe_load_all(helm(cluster, "template", "granary", chart, "-n", namespace, *flags, values=values))
     return {f"{it['kind']}/{it['metadata']['name']}": it for it in objects if it}

@@ -25,6 +25,8 @@ NODES = "statefulset/granary-node"
 BY_TIME = "--sort-by=.lastTimestamp"
 COMPONENT = "app.kubernetes.io/component"
 SHARDS = int(os.environ.get("GRANARY_SHARDS") or yaml.safe_load((CHART / "values.yaml").read_text())["cluster"]["shards"])
+# Most tests call pods and services by their addresses, which no certificate has.
+BASE_VALUES = {"cluster.shards": SHARDS, "trial": True, "tls.enabled": False}
 # The feature group that `Load` writes to.
 GROUP = "counters"
 FEATURES = {"id": "String", "value": "Integral", "event_time": "Fractional"}
@@ -37,7 +39,7 @@ class Granary:
     """The release `granary`. The keys of `values` are paths, such as `nodes.count`."""
 
     def __init__(self, cluster, namespace, values):
-        self.cluster, self.namespace, self.values = cluster, namespace, {"cluster.shards": SHARDS, **values}
+        self.cluster, self.namespace, self.values = cluster, namespace, {**BASE_VALUES, **values}
         self.logs = PodLogs(cluster, namespace)
         # The file with the root, if the release has TLS.
         self.ca = None
@@ -180,6 +182,10 @@ class Granary:
 
     def environment(self):
         return {**os.environ, **dict(zip(["GRANARY_ACCESS_KEY_ID", "GRANARY_SECRET_ACCESS_KEY"], self.key("admin")))}
+
+    def trust_the_charts_root(self):
+        self.ca = self.logs.directory / "ca.crt"
+        self.ca.write_bytes(base64.b64decode(self.kubectl("get", "secret/granary-tls", "-o", r"jsonpath={.data.ca\.crt}")))
 
     def tls(self):
         """Verifies the root, but no name: this machine cannot resolve those of the cluster."""

@@ -9,7 +9,7 @@ import tomllib
 import pytest
 import yaml
 
-from chart import CHART, HelmError, helm, render
+from chart import CERT_MANAGER, CHART, HelmError, helm, render
 from cluster import Cluster
 from deployment import granary_binary
 
@@ -44,12 +44,12 @@ STORE = "--object-store=$(GRANARY__OBJECT_STORE__URL)"
 
 @pytest.fixture(scope="module")
 def production():
-    return render(TOOLS, PRODUCTION)
+    return render(TOOLS, PRODUCTION, apis=CERT_MANAGER)
 
 
 @pytest.fixture(scope="module")
 def restoring():
-    return render(TOOLS, {**PRODUCTION, **SALVAGE})
+    return render(TOOLS, {**PRODUCTION, **SALVAGE}, apis=CERT_MANAGER)
 
 
 @pytest.fixture
@@ -126,7 +126,7 @@ def test_a_password_in_the_values_is_refused_and_not_shown():
 
 @pytest.mark.parametrize("values", [{}, KAFKA])
 def test_lint(values):
-    helm(TOOLS, "lint", "--strict", CHART, values=values)
+    helm(TOOLS, "lint", "--strict", CHART, values={"trial": True, **values})
 
 
 @pytest.mark.parametrize("values, message", [
@@ -137,6 +137,7 @@ def test_lint(values):
     ({"routers.probes.readiness.period": 1}, "'periodSeconds'"),
     ({"nodes.probes.liveness.timeoutSeconds": 0}, "minimum"),
     ({"nodes.count": 2}, "minimum"),
+    ({"trial": False}, "objectStore.url"),
     ({"kafka.connections.prod.broker": ["kafka:9092"]}, "'brokers'"),
     ({"kafka.connections.prod": {**CONNECTION, "key_file": "/tls.key"}}, "certificate_file"),
     ({"cluster.replicas": 5}, "at least cluster.replicas"),
@@ -158,7 +159,7 @@ def test_the_probes_of_one_component_can_be_adjusted():
                              "compactors.probes.startup": startup, "query.probes.startup": startup})
     router, controller = (objects[f"Deployment/granary-{name}"]["spec"]["template"]["spec"]["containers"][0]
                           for name in ("router", "controller"))
-    call = {"port": 7460, "scheme": "HTTP"}
+    call = {"port": 7460, "scheme": "HTTPS"}
     assert router["readinessProbe"] == {"httpGet": {"path": "/readyz", **call}, "periodSeconds": 1, "timeoutSeconds": 3}
     assert router["startupProbe"] == {"httpGet": {"path": "/livez", **call}, **startup}
     assert router["livenessProbe"]["failureThreshold"] == 6
@@ -181,7 +182,7 @@ def test_the_binary_reads_the_configuration(production):
 
 def test_with_references_nothing_is_generated(production):
     assert not [name for name in production if name.startswith("Secret/") or "object-store" in name]
-    assert production == render(TOOLS, PRODUCTION)
+    assert production == render(TOOLS, PRODUCTION, apis=CERT_MANAGER)
     assert production["ServiceAccount/granary-compactor"]["metadata"]["annotations"] == ROLE
     assert production["Deployment/granary-query"]["spec"]["template"]["spec"]["serviceAccountName"] == "analytics"
 
@@ -195,6 +196,20 @@ def test_autoscalers_own_the_number_of_pods(production):
 def test_each_ingress_has_its_protocol(production):
     for name, protocol in [("http", "HTTPS"), ("grpc", "GRPCS")]:
         assert list(production[f"Ingress/granary-{name}"]["metadata"]["annotations"].values()) == [protocol]
+
+
+def test_by_default_only_granary_reaches_the_nodes_and_the_bundled_store():
+    policy = render(TOOLS)["NetworkPolicy/granary-network"]["spec"]
+    public = {"ports": [{"port": port} for port in (7460, 7462, 7463)]}
+    assert policy["ingress"] == [{"from": [{"podSelector": policy["podSelector"]}]}, public]
+
+
+def test_an_upgrade_neither_locks_out_plain_text_nor_lets_it_in(upgrade):
+    mode = lambda objects: config_of(objects["Deployment/granary-router"])["tls"]["mode"]
+    plain, new = render(TOOLS, {"tls.enabled": False}), render(TOOLS)
+    moved = upgrade(plain, {"trial": False})
+    assert [mode(it) for it in (new, upgrade(new, {}), moved, upgrade(moved, {}))] == ["required"] * 2 + ["permissive"] * 2
+    assert "Secret/granary-tls" in moved and "Secret/granary-tls" not in upgrade(moved, {})
 
 
 def test_a_network_policy_without_clients_admits_only_granary(production):
@@ -231,7 +246,7 @@ def test_values_reach_the_restore(values, flags):
 
 
 def test_a_rollback_confirms_nothing():
-    objects = yaml.safe_load_all(helm(TOOLS, "template", CHART, "-s", "templates/restore.yaml", values=RESTORE))
+    objects = yaml.safe_load_all(helm(TOOLS, "template", CHART, "-s", "templates/restore.yaml", values=CLONE))
     consent = {it["metadata"]["annotations"]["helm.sh/hook"]: it["data"]["revision-1"] for it in objects if "data" in it}
     assert consent == {"pre-install,pre-upgrade": "--yes", "pre-rollback": "--dry-run"}
 

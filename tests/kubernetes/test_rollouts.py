@@ -11,17 +11,20 @@ from load_client import LONGEST_GAP_S
 
 
 def test_installation_and_rolling_change(granary):
-    """The change of the configuration replaces all of Granary's pods, the controller included."""
+    """The change to the default, TLS, replaces all of Granary's pods. Clients without TLS go on."""
     granary.helm("test", "granary")
     assert not granary.restarts(), "Kubernetes restarted containers while they waited for each other"
     old = granary.pod_ids("node") | granary.pod_ids("router")
     with granary.load() as load:
         load.serve_more()
-        print(f"changed in {granary.change({'config.log.format': 'json'}):.0f} s")
+        del granary.values["tls.enabled"]
+        print(f"changed in {granary.change({}):.0f} s")
         granary.finish(load)
     assert not old & (granary.pod_ids("node") | granary.pod_ids("router"))
     assert not load.failures
     assert max(load.gaps).seconds < LONGEST_GAP_S
+    granary.trust_the_charts_root()
+    assert all(granary.metrics(pod) for role in ("node", "router") for pod in granary.pods(role))
 
 
 def test_bad_changes_stop_at_one_node(granary):

@@ -1,11 +1,14 @@
 """A release with TLS, tokens of service accounts, and zones; a key that is added later."""
 
 import base64
+import http.client
 import json
 import subprocess
 import time
 
-from chart import render
+import pytest
+
+from chart import CERT_MANAGER, render
 from cluster import wait_until
 from deployment import GROUP, granary_binary
 
@@ -16,7 +19,7 @@ USAGES = {"server auth": "serverAuth", "client auth": "clientAuth"}
 
 def issue_certificate(granary, directory):
     """Stands in for cert-manager: creates the secret that the chart's Certificate asks for, and returns its name."""
-    spec = render(granary.cluster, VALUES, granary.namespace)["Certificate/granary-tls"]["spec"]
+    spec = render(granary.cluster, VALUES, granary.namespace, apis=CERT_MANAGER)["Certificate/granary-tls"]["spec"]
 
     def create(name, *options):
         subprocess.run(["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes",
@@ -46,7 +49,7 @@ def test_tls_tokens_and_zones(release, tmp_path):
     def token(account, audience="granary"):
         return "Bearer " + granary.kubectl("create", "token", account, f"--audience={audience}").strip()
 
-    assert read(granary.authorization("metrics")) == 403, "the scraper reads no records, even before the first policy"
+    assert read(granary.authorization("metrics")) == 403, "the scraper reads no records"
     granary.kubectl("create", "serviceaccount", "ranker")
     ranker = json.dumps(f"k8s:system:serviceaccount:{granary.namespace}:ranker")
     granary.execute("router", "access", "put", "ranker", "-",
@@ -63,6 +66,23 @@ def test_tls_tokens_and_zones(release, tmp_path):
     assert not load.failures
 
 
+def test_by_default_no_port_takes_plain_text(release):
+    granary = release
+    del granary.values["tls.enabled"]
+    granary.change({})
+    granary.create_group()
+    granary.helm("test", "granary")
+    pods = [granary.pods(role)[0] for role in ["node", "router", "compactor", "query", "controller"]]
+    for pod in pods:
+        with pytest.raises((OSError, http.client.HTTPException)):
+            granary.http_get(pod, "livez")
+    granary.trust_the_charts_root()
+    assert all(map(granary.metrics, pods))
+    ids = granary.pod_ids("router")
+    granary.change({})
+    assert granary.pod_ids("router") == ids and all(map(granary.metrics, pods))
+
+
 def test_a_new_key_needs_no_restart(granary, tmp_path):
     """The steps are those of docs/operations/kubernetes.md."""
     file, routers = tmp_path / "keys", granary.pods("router")
@@ -76,6 +96,7 @@ def test_a_new_key_needs_no_restart(granary, tmp_path):
         return {granary.http_get(router, path, alice)[0] for router in routers}
 
     assert read() <= {401, 403}
+    granary.execute("router", "access", "grant", "alice", "reader", GROUP, "--allow-unknown")
     patch = f"data: {{keys: {base64.b64encode(file.read_bytes()).decode()}}}"
     granary.kubectl("patch", "secret", "granary-keys", "--patch-file", "/dev/stdin", stdin=patch)
     began = time.monotonic()

@@ -49,6 +49,7 @@ def run(*command, **options):
 
 
 def render(chart, values):
+    values = {"trial": True} | values if chart == CHART else values
     text = run("helm", "template", "granary", chart, "--namespace=test", "--values=-", input=json.dumps(values))
     return [document for document in yaml.safe_load_all(text) if document]
 

@@ -254,7 +254,7 @@ mod tests {
 
     #[test]
     fn json_has_at_most_100_levels() {
-        let parse = |levels| {
+        let parse = |levels: usize| {
             let json = format!(r#"{}{{"[\"[\\": "{{"}}{}"#, "[".repeat(levels - 1), "]".repeat(levels - 1));
             FeatureValue::parse(&feature(FeatureType::Json), &json).map_err(|error| error.message)
         };

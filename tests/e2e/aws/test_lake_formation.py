@@ -44,6 +44,17 @@ def names(glue, table):
     return [found["Name"] for page in pages for found in page["TableList"]]
 
 
+def test_a_revocation_closes_every_way_to_the_history(server, formation, table, name):
+    table, location = table
+    bucket, prefix = location.removeprefix("s3://").split("/", 1)
+    sql = lambda: server.run("sql", f'SELECT count(*) FROM "{name}"')
+    change(formation.revoke_permissions, EVERYBODY, table, ["ALL"])
+    assert sql().returncode == 6 and "Lake Formation" in sql().stderr
+    assert code(server.client("s3").get_object, Bucket=bucket, Key=f"{prefix}/_delta_log/{0:020}.json") == "AccessDenied"
+    change(formation.grant_permissions, CALLERS, table, ["SELECT"])
+    assert sql().returncode == 0
+
+
 def test_a_table_is_open_until_that_is_revoked(server, formation, glue, table):
     table, _ = table
     athena, s3 = server.client("athena"), server.client("s3")

@@ -125,6 +125,20 @@ def test_a_full_change_log_is_reported_until_the_refusals_end(tmp_path):
             "began to refuse", "stopped refusing"]
 
 
+def test_one_seed_and_two_more_nodes_get_three_replicas(tmp_path):
+    with Cluster(tmp_path, ["node", "router", "compactor"]) as cluster:
+        put = writer(cluster.start({"cluster.shards": 2}), 10)
+        assert not put()
+        for replicas in (1, 2):
+            wait_for_problem(cluster, f"{replicas} of the 3 replicas that cluster.replicas asks for")
+            cluster.add("node").start()
+        wait_until(lambda: not cluster.router.status()["problems"], 90, "no problems", pause=0.5)
+        assert [len(node["replicas"]) for node in cluster.router.status()["nodes"]] == [3, 3, 3]
+        cluster.nodes[0].kill()
+        wait_until(lambda: not put(), 60, "a put without the seed")
+        assert cluster.router.rows("get", "g", "0")[0]["record"]["id"] == "0"
+
+
 def test_a_shared_machine_is_a_problem_and_a_drained_node_is_not(tmp_path):
     with Cluster(tmp_path, ["node", "router"]) as cluster:
         cluster.start({"cluster.shards": 1, "cluster.replicas": 1, "node.machine": "m1"})

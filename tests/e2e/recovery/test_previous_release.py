@@ -7,8 +7,10 @@ replicas fall behind while the builds are mixed.
 
 import base64
 import os
+import shutil
 import signal
 
+import pytest
 import secured
 from restores import PATIENCE, Ledger, Sites
 from servers import binary, wait_until
@@ -67,3 +69,26 @@ def test_processes_of_the_last_release_are_replaced_one_by_one_and_lose_no_write
         site.wait_until_healthy()
         site.wait_for_backup()
         assert site.backup("verify")["is_newest_state_proven"]
+
+
+@pytest.mark.skipif("GRANARY_PREVIOUS" not in os.environ, reason="needs a release that allowed everything")
+def test_the_keys_of_a_cluster_without_policies_keep_their_rights_by_a_policy(tmp_path):
+    with secured.Cluster(tmp_path, ["dev"]) as cluster:
+        dev, old = cluster.router, cluster.add_key("old")
+        cluster.start(cluster.authentication).router.stop()
+        shutil.rmtree(dev.data_dir)
+        shutil.rmtree(tmp_path / "lake")
+        dev.program = binary(os.environ["GRANARY_PREVIOUS"])
+        secured.create_people(dev.start().client(old), "people")
+        dev.stop()
+
+        dev.program = binary()
+        admin = dev.start().client(cluster.admin)
+        get = lambda key: dev.client(key).status("GetRecord", feature_group="people", record_identifier="1")
+        assert get(old) == "OK"
+        wait_until(lambda: "before-upgrade" in admin.granary("access", "list"), PATIENCE, "the policy is stored")
+        assert [get(old), get(cluster.add_key("new"))] == ["OK", "PERMISSION_DENIED"]
+        admin.granary("access", "delete", "before-upgrade", "--yes")
+        dev.stop()
+        dev.start()
+        assert get(old) == "PERMISSION_DENIED"

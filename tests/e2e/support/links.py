@@ -1,4 +1,4 @@
-"""A link to a port, which can be cut for one process without a firewall."""
+"""A link to a port, which is slow, or can be cut for one process without a firewall."""
 
 import contextlib
 import os
@@ -6,6 +6,7 @@ import pathlib
 import select
 import socket
 import socketserver
+import time
 
 from brokers import Serving
 
@@ -27,6 +28,7 @@ class Link(Serving, socketserver.TCPServer):
                     for end in readable:
                         if not (data := end.recv(1 << 16)):
                             return
+                        self.server.delay(len(data))
                         peers[end].sendall(data)
 
     def __init__(self, target):
@@ -34,6 +36,18 @@ class Link(Serving, socketserver.TCPServer):
         self.target, self.cut_pid = target, None
         self.serve()
         self.address = f"127.0.0.1:{self.port}"
+
+    def delay(self, length):
+        pass
+
+
+class SlowLink(Link):
+    def __init__(self, target, bytes_per_second):
+        self.bytes_per_second = bytes_per_second
+        super().__init__(target)
+
+    def delay(self, length):
+        time.sleep(length / self.bytes_per_second)
 
 
 def owns(pid, port):

@@ -93,6 +93,8 @@ pub(super) fn changes_definitions(command: &Command) -> bool {
         | Command::SetBaseline(_)
         | Command::PutPolicy(_)
         | Command::DeletePolicy(_)
+        | Command::InheritPolicies(_)
+        | Command::SetClosedHistories(_)
         | Command::DropFeatureGroup(_)
         | Command::SetWarehouse(_)
         | Command::SetBackup(_)

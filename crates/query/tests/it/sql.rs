@@ -429,6 +429,29 @@ async fn tablesample_must_keep_each_row_with_its_probability() {
     }
 }
 
+#[tokio::test]
+async fn a_long_chain_of_operators_computes_from_left_to_right() {
+    let mut fixture = Fixture::new().await;
+    let rows = "FROM (SELECT value AS n, value * 0.1e0 AS x FROM range(3, 4))";
+    let (mut text, mut expected) = ("n".to_owned(), 3.0_f64);
+    for term in 0..1_000 {
+        // Integers first, so that the type changes inside of a chain.
+        let (sign, operand) = if term < 100 { ("+ n / 2", 1.0) } else { ("- 1.7e0 * x", -1.7 * (3.0 * 0.1)) };
+        (text, expected) = (format!("{text} {sign}"), expected + operand);
+    }
+    let sum = fixture.sql(&format!("SELECT {text} {rows}")).await.expect("a sum").concat();
+    assert_eq!(sum[0].parse(), Ok(expected));
+    let overflow = fixture.sql(&format!("SELECT n{} - 9223372036854775807 {rows}", " * n".repeat(40))).await;
+    assert!(overflow.is_err_and(|error| error.to_string().contains("verflow")));
+}
+
+#[tokio::test]
+async fn a_value_that_can_never_fit_is_an_invalid_query() {
+    let mut fixture = Fixture::new().await;
+    let refused = fixture.sql("SELECT repeat('x', 2000000000 + value) FROM range(2)").await.expect_err("too large");
+    assert_eq!(refused.code(), tonic::Code::InvalidArgument, "{refused}");
+}
+
 /// Each query keeps about 1,000 rows, and returns their number and that of the rows which are wrong.
 #[tokio::test]
 async fn random_must_be_computed_once_for_each_row_where_it_is_written() {
