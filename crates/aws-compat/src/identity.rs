@@ -6,7 +6,6 @@ use granary_auth::{Caller, Principal, is_iam_role_name};
 use http::{Response, StatusCode};
 
 use crate::Settings;
-use crate::documents::digest;
 use crate::url_encoding::parse_form;
 use crate::xml::Xml;
 

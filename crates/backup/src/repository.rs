@@ -109,7 +109,7 @@ impl Repository {
             // New bases have made the newest state restorable again since the verification.
             let has_healed = periods.last().is_some_and(|last| last.until_ms > verification.began_at_ms);
             let is_news =
-                |it: &String| !status.problems.contains(it) && !(has_healed && it.starts_with(CANNOT_RESTORE));
+                |it: &String| !(status.problems.contains(it) || (has_healed && it.starts_with(CANNOT_RESTORE)));
             let found: Vec<_> = verification.problems.into_iter().filter(is_news).collect();
             status.problems.extend(found);
             status.restorable.extend(periods);

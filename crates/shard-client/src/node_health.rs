@@ -4,6 +4,7 @@
 //! would wait for the timeout again, as long as the node hangs.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -103,9 +104,8 @@ impl NodeHealth {
 
     /// Has a node probed, without holding anything against it yet.
     pub(crate) fn suspect(self: &Arc<Self>, node: NodeId) {
-        let mut suspects = self.suspects.lock();
-        if !suspects.contains_key(&node) {
-            suspects.insert(node, Link::default());
+        if let Entry::Vacant(entry) = self.suspects.lock().entry(node) {
+            entry.insert(Link::default());
             self.runtime.spawn_until_shutdown("probe-node", Self::keep_probing(Arc::downgrade(self), node));
         }
     }

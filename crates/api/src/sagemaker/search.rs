@@ -176,7 +176,7 @@ impl Request {
     /// The router's request. All constraints must hold.
     fn into_wire(self) -> Result<v1::SearchRequest, AwsError> {
         if self.visibility_conditions.is_some_and(|conditions| !conditions.is_empty()) {
-            let error = granary_types::Error::invalid("VisibilityConditions are not supported: use Filters");
+            let error = Error::invalid("VisibilityConditions are not supported: use Filters");
             return Err(AwsError::from_error(ErrorModel::ControlPlane, error));
         }
         let resource = match self.resource.as_deref() {

@@ -157,7 +157,7 @@ fn only_a_cluster_of_the_first_release_inherits_policies_and_only_once() {
         assert_eq!(meta.state.view().awaits_inherited_policies(), inherited == 1);
         assert_eq!(meta.kind(inherit()), DONE);
         assert_eq!(meta.state.view().policies().by_name.len(), inherited);
-        meta.kind(Command::DeletePolicy("p".into()));
+        assert_eq!(meta.kind(Command::DeletePolicy("p".into())).is_ok(), inherited > 0);
         assert_eq!(meta.kind(inherit()), DONE);
         assert!(meta.state.view().policies().by_name.is_empty() && !meta.state.view().awaits_inherited_policies());
     }

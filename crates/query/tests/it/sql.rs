@@ -449,7 +449,7 @@ async fn a_long_chain_of_operators_computes_from_left_to_right() {
 async fn a_value_that_can_never_fit_is_an_invalid_query() {
     let mut fixture = Fixture::new().await;
     let refused = fixture.sql("SELECT repeat('x', 2000000000 + value) FROM range(2)").await.expect_err("too large");
-    assert_eq!(refused.code(), tonic::Code::InvalidArgument, "{refused}");
+    assert_eq!(refused.code(), Code::InvalidArgument, "{refused}");
 }
 
 /// Each query keeps about 1,000 rows, and returns their number and that of the rows which are wrong.
