@@ -55,7 +55,7 @@ LANES = [
     Lane("docs", 6, "cli", "*.md docs/ tests/docs/ python/granary_client/ .ci/docs"),
     Lane("rustdoc", 3, "", "*.rs"),
     Lane("demo", 3, "cli granary server", "deploy/local/"),
-    Lane("online", 10, "api auth server", "*Cargo.toml Cargo.lock"),
+    Lane("online", 10, "api auth router server", "*Cargo.toml Cargo.lock benches/src/ benches/online.toml"),
     Lane("one-build", 2, "", "*Cargo.toml Cargo.lock"),
     Lane("kubernetes", 10, "controller placement server",
          "deploy/helm/granary/ deploy/docker/ tests/kubernetes/ .ci/kubernetes"),

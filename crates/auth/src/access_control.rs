@@ -166,6 +166,7 @@ impl AccessControl {
             awaits_revocations: AtomicBool::new(settings.awaits_catalog && settings.access_keys.is_some()),
             catalog: std::sync::OnceLock::new(),
             engine: Arc::clone(&settings.policy_engine),
+            failure: Default::default(),
             policies: watch::Sender::new(None),
         };
         let anonymous = IntCounter::new("granary_auth_anonymous_requests_total", "Requests served without credentials");

@@ -40,6 +40,8 @@ pub(crate) struct Authorizer {
     pub(crate) catalog: OnceLock<watch::Receiver<Arc<CatalogView>>>,
     /// The engine without any policies.
     pub(crate) engine: Arc<dyn PolicyEngine>,
+    /// Why the policies of the catalog cannot be used.
+    pub(crate) failure: parking_lot::Mutex<Option<String>>,
     /// `None` while the policies are unknown or cannot be parsed. Then only administrators get in.
     pub(crate) policies: watch::Sender<Option<Arc<dyn PolicyEngine>>>,
 }
@@ -100,13 +102,17 @@ impl Authorizer {
 
     pub(crate) fn current(&self) -> Result<Arc<dyn PolicyEngine>, Error> {
         let policies = self.policies.borrow().clone();
-        policies.ok_or_else(|| Error::new(ErrorKind::Unavailable, "the policies have not been loaded yet"))
+        policies.ok_or_else(|| {
+            let cause = self.failure.lock().as_ref().map(|cause| format!(": {cause}")).unwrap_or_default();
+            Error::new(ErrorKind::Unavailable, format!("the policies have not been loaded yet{cause}"))
+        })
     }
 
     /// Replaces the policies, and so forgets all decisions. Blocks while they are parsed.
     pub(crate) fn install(&self, source: Arc<Policies>) -> Result<(), Error> {
         let previous = self.current().unwrap_or_else(|_| Arc::clone(&self.engine));
         let compiled = previous.with_policies(source, &self.arn_prefix);
+        *self.failure.lock() = compiled.as_ref().err().map(|error| error.message.clone());
         self.policies.send_replace(compiled.clone().ok());
         compiled.map(drop)
     }

@@ -72,8 +72,8 @@ pub fn variables_of(expressions: &[Expression]) -> Vec<Variable> {
 #[derive(Debug, Clone, Copy)]
 pub struct NoEngine;
 
-const NO_ENGINE: &str =
-    "this process evaluates no SQL: call a router, or give the settings a `granary_query::SqlEngine`";
+const NO_ENGINE: &str = "this process evaluates no SQL: call a router that has the feature `offline`, or give the settings of \
+                         a direct client a `granary_query::SqlEngine`";
 
 impl Engine for NoEngine {
     fn plan(&self, _: &Store<'_>, _: &[DefinitionFile], _: Scope) -> Result<Plan, Error> {

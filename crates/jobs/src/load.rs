@@ -1,4 +1,5 @@
-//! `Load`: writes the rows that a client sends directly into the offline table (`docs/guides/load.md`).
+//! `Load`: writes the rows that a client sends directly into the offline table, to backfill a group
+//! (`docs/guides/load.md`).
 //!
 //! The table's load history says which files were loaded before, and these are skipped. With `online`, the rows
 //! are also sorted, and [`online`] sends the newest row of each record to its shard after the commit. If that is

@@ -65,6 +65,8 @@ pub struct Settings {
     pub feature_groups_max: u32,
     /// Parses definitions, and evaluates the expressions of feature services. By default both are refused.
     pub expressions: Arc<dyn granary_expressions::Engine>,
+    /// Without it, groups with a history are refused: no compactor would empty their change logs.
+    pub has_offline_store: bool,
     /// Validates policies. By default they are refused.
     pub policy_engine: Arc<dyn granary_auth::PolicyEngine>,
     /// How long a change of the catalog waits until the router's own catalog shows it.
@@ -104,6 +106,7 @@ impl Default for Settings {
             event_time_ahead_max: EventTime::DEFAULT_AHEAD_MAX,
             feature_groups_max: 1_000,
             expressions: Arc::new(granary_expressions::NoEngine),
+            has_offline_store: true,
             policy_engine: Arc::new(granary_auth::NoPolicyEngine::default()),
             catalog_wait: Duration::from_secs(5),
             account_id: "000000000000".into(),

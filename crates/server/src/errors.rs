@@ -49,7 +49,8 @@ pub fn of_status(endpoint: &str, status: &Status) -> Error {
         Code::Unauthenticated => format!("{}; `granary --help` lists the variables for credentials", status.message()),
         Code::Unimplemented => {
             format!(
-                "{endpoint} does not serve this command: use a router as --endpoint, and a query service as --query-endpoint"
+                "{endpoint} does not serve this command: use a router as --endpoint, and a query service as \
+                 --query-endpoint; a build without the feature `offline` has none"
             )
         }
         _ if std::error::Error::source(status).is_some() => {

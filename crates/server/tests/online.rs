@@ -29,6 +29,7 @@ async fn a_role_or_a_key_that_needs_a_missing_feature_is_refused() -> anyhow::Re
         let output = server(arguments).output().await?;
         let error = String::from_utf8(output.stderr)?;
         assert!(error.contains(&format!("lacks the feature `{feature}`")), "{arguments:?}: {error}");
+        assert!(!arguments.contains(&"--set") || error.contains("backup.enabled"), "{error}");
         assert_eq!(output.status.code(), Some(2), "{arguments:?}");
     }
     Ok(())
@@ -57,6 +58,9 @@ async fn dev_serves_an_online_group_and_refuses_a_policy() -> anyhow::Result<()>
         online: Some(v1::OnlineConfig::default()),
         ..Default::default()
     };
+    let with_history = v1::CreateFeatureGroupRequest { offline: Some(v1::OfflineConfig::default()), ..group.clone() };
+    let refusal = store.create_feature_group(with_history).await.expect_err("there is no compactor");
+    assert!(refusal.message().contains("lacks the feature `offline`"), "{refusal}");
     store.create_feature_group(group).await?;
     let value = |(name, text): (&str, &str)| v1::FeatureValue {
         name: name.into(),

@@ -56,6 +56,14 @@ pub(super) fn check_offline_key(catalog: &CatalogView, create: &CreateGroup) -> 
 }
 
 impl Router {
+    /// Refuses a group with a history in a build that cannot store one.
+    pub(super) fn check_has_offline_store(&self, create: &CreateGroup) -> Result<(), Error> {
+        if self.context.settings.has_offline_store || create.request.as_ref().is_none_or(|it| it.offline.is_none()) {
+            return Ok(());
+        }
+        Err(Error::invalid("this build of Granary lacks the feature `offline`, so groups need --no-offline"))
+    }
+
     /// Creates a feature group and returns it once this router's own catalog shows it, so that a put that follows
     /// finds it.
     ///
@@ -114,6 +122,7 @@ impl Router {
         };
         resolve_offline(&mut create, &self.offline_defaults())?;
         check_new(&create)?;
+        self.check_has_offline_store(&create)?;
         self.authorize_location(&create.resolved_uri)?;
         if offline_key(&create).is_some() {
             self.sync_catalog(None).await?;

@@ -50,7 +50,10 @@ impl Router {
         let version = service.version(request.version)?;
         let existing = catalog.serving_log(service, version);
         if existing.is_none() && share > 0.0 {
-            return self.creating_command(catalog, NewServingLog::plan(catalog, (service, version), request)?, share);
+            let command =
+                self.creating_command(catalog, NewServingLog::plan(catalog, (service, version), request)?, share)?;
+            command.group.iter().try_for_each(|group| self.check_has_offline_store(group))?;
+            return Ok(command);
         }
         existing.map_or(Ok(()), |log| check_same_log(log, request))?;
         let log = v1::ServingLog {

@@ -116,10 +116,11 @@ impl Loader {
     fn apply_flags(&mut self, flags: &[(String, String, String)]) {
         for (flag, path, value) in flags {
             let section = path.split('.').next().unwrap_or_default();
-            let set =
-                find(path).ok_or_else(|| refusal(section, format!("unknown key {path}{REMOVE_IT}"))).and_then(|key| {
-                    (key.set_text)(&mut self.config, value).map_err(|mistake| format!("{path}: {mistake}"))
-                });
+            let set = match (find(path), missing_feature(section)) {
+                (Some(key), _) => (key.set_text)(&mut self.config, value).map_err(|it| format!("{path}: {it}")),
+                (None, Some(feature)) => Err(format!("{path}: {}", lacks(feature))),
+                (None, None) => Err(format!("unknown key {path}{REMOVE_IT}")),
+            };
             self.mistakes.extend(set.err().map(|mistake| format!("{flag}: {mistake}")));
         }
     }
@@ -277,7 +278,7 @@ mod tests {
         let expected = [
             format!("{}: backup: this build of Granary lacks the feature `offline`", file.path().display()),
             "GRANARY__OBJECT_STORE__URL: this build of Granary lacks the feature `offline`".to_owned(),
-            "--connections: this build of Granary lacks the feature `kafka`".to_owned(),
+            "--connections: kafka.connections: this build of Granary lacks the feature `kafka`".to_owned(),
             "encryption.kms_key_id: this build of Granary lacks the feature `offline`".to_owned(),
         ];
         assert_eq!(load(&sources), Err(Mistakes(expected.into())));

@@ -281,17 +281,21 @@ impl Cluster {
         };
         let access =
             if self.is_open { "open: whoever reaches the ports may do everything" } else { "needs credentials" };
+        let (console, history) = match cfg!(feature = "offline") {
+            true => (format!("{endpoint}{CONSOLE_PATH}"), ""),
+            false => (crate::features::lacks("offline"), " --no-offline"),
+        };
         let text = format!(
             "Granary is running.\n\
              \x20 API (SageMaker, gRPC, /metrics, /readyz)  {endpoint}\n\
-             \x20 console                                   {endpoint}{CONSOLE_PATH}\n\
+             \x20 console                                   {console}\n\
              \x20 nodes                                     {nodes}\n\
              \x20 data                                      {data}\n\
              \x20 access                                    {access}\n\
              \n\
              Try in another terminal:\n\
              \x20 granary{flag} feature-group create users --record-identifier user_id --event-time event_time \\\n\
-             \x20     --feature user_id:String --feature trips:Integral --feature event_time:String\n\
+             \x20     --feature user_id:String --feature trips:Integral --feature event_time:String{history}\n\
              \x20 granary{flag} put users user_id=42 trips=7 event_time=2026-01-01T00:00:00Z\n\
              \x20 granary{flag} get users 42\n\
              \n\

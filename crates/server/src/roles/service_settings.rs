@@ -124,6 +124,7 @@ impl<'a> ServiceSettings<'a> {
             region: self.config.sagemaker.region.clone(),
             default_s3_uri: self.config.sagemaker.default_s3_uri.clone(),
             expressions: expression_engine(),
+            has_offline_store: cfg!(feature = "offline"),
             policy_engine: policy_engine(),
             ..granary_router::Settings::default()
         }
