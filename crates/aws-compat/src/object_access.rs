@@ -4,7 +4,7 @@
 //! |---|---|
 //! | in the directory of a feature group | to read: `ReadHistory` and no hidden feature; to change: `WriteHistory` |
 //! | in that of a deleted group whose name was used again | an administrator: policies mean the new group |
-//! | in such a directory of a group that this cluster does not have | to be an administrator, also without policies |
+//! | in such a directory of a group that this cluster does not have | to be an administrator |
 //! | named like a result of a query execution | that the execution is the caller's |
 //!
 //! These rules use the path in the object store, because one object can have two names in S3. They ignore case, as some
@@ -117,7 +117,7 @@ impl ObjectAccess {
         let invalid = |error: PathError| Error::invalid(error.to_string());
         let S3Uri { bucket, key } = S3Uri::parse(location).map_err(invalid)?;
         self.authorize(Action::S3ListBucket, &bucket, "")?;
-        if self.caller.is_unrestricted() {
+        if self.may_do_everything() {
             return Ok(None);
         }
         let root = self.paths.bucket(&bucket).map_err(invalid)?;
@@ -150,6 +150,11 @@ impl ObjectAccess {
         }
     }
 
+    /// Lake Formation binds administrators too.
+    fn may_do_everything(&self) -> bool {
+        self.caller.is_unrestricted() && self.catalog.closed_histories.by_feature_group.is_empty()
+    }
+
     fn groups(&self) -> &GroupsByDirectory {
         self.groups.get_or_init(|| groups_by_directory(&self.catalog, &self.paths))
     }
@@ -161,14 +166,14 @@ impl ObjectAccess {
     /// not have.
     fn groups_of(&self, path: &Path) -> Option<Vec<&Arc<FeatureGroup>>> {
         let mut found = Vec::new();
-        if self.caller.is_unrestricted() {
+        if self.may_do_everything() {
             return Some(found);
         }
         let path = fold_case(path.as_ref());
         for end in path.match_indices('/').map(|(at, _)| at).chain([path.len()]) {
             match self.groups().get(&path[..end]) {
                 Some(groups) => found.extend(groups),
-                None if is_group_directory(&path[..end]) => return None,
+                None if is_group_directory(&path[..end]) && !self.caller.is_unrestricted() => return None,
                 None => {}
             }
         }

@@ -110,6 +110,24 @@ class DeletePolicyResponse(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...
 
+class GrantRequest(_message.Message):
+    __slots__ = ("grantee", "role", "feature_groups", "allow_unknown")
+    GRANTEE_FIELD_NUMBER: _ClassVar[int]
+    ROLE_FIELD_NUMBER: _ClassVar[int]
+    FEATURE_GROUPS_FIELD_NUMBER: _ClassVar[int]
+    ALLOW_UNKNOWN_FIELD_NUMBER: _ClassVar[int]
+    grantee: str
+    role: str
+    feature_groups: _containers.RepeatedScalarFieldContainer[str]
+    allow_unknown: bool
+    def __init__(self, grantee: _Optional[str] = ..., role: _Optional[str] = ..., feature_groups: _Optional[_Iterable[str]] = ..., allow_unknown: bool = ...) -> None: ...
+
+class GrantResponse(_message.Message):
+    __slots__ = ("policies",)
+    POLICIES_FIELD_NUMBER: _ClassVar[int]
+    policies: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, policies: _Optional[_Iterable[str]] = ...) -> None: ...
+
 class ListPoliciesRequest(_message.Message):
     __slots__ = ()
     def __init__(self) -> None: ...

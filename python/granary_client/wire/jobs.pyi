@@ -19,6 +19,7 @@ class JobKind(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     JOB_KIND_VACUUM: _ClassVar[JobKind]
     JOB_KIND_RUN: _ClassVar[JobKind]
     JOB_KIND_BACKFILL: _ClassVar[JobKind]
+    JOB_KIND_VERIFY: _ClassVar[JobKind]
 
 class JobState(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
     __slots__ = ()
@@ -50,6 +51,7 @@ JOB_KIND_OPTIMIZE: JobKind
 JOB_KIND_VACUUM: JobKind
 JOB_KIND_RUN: JobKind
 JOB_KIND_BACKFILL: JobKind
+JOB_KIND_VERIFY: JobKind
 JOB_STATE_UNSPECIFIED: JobState
 JOB_STATE_RUNNING: JobState
 JOB_STATE_SUCCEEDED: JobState
@@ -65,7 +67,7 @@ KNOWN_FILE_STATE_UNFINISHED: KnownFileState
 KNOWN_FILE_STATE_CHANGED: KnownFileState
 
 class Job(_message.Message):
-    __slots__ = ("id", "kind", "feature_group", "state", "created_by", "created_at_ms", "updated_at_ms", "attempts", "is_cancellable", "progress", "error", "load", "purge", "drop", "revert", "optimize", "vacuum", "runs")
+    __slots__ = ("id", "kind", "feature_group", "state", "created_by", "created_at_ms", "updated_at_ms", "attempts", "is_cancellable", "progress", "error", "load", "purge", "drop", "revert", "optimize", "vacuum", "runs", "verify")
     ID_FIELD_NUMBER: _ClassVar[int]
     KIND_FIELD_NUMBER: _ClassVar[int]
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
@@ -84,6 +86,7 @@ class Job(_message.Message):
     OPTIMIZE_FIELD_NUMBER: _ClassVar[int]
     VACUUM_FIELD_NUMBER: _ClassVar[int]
     RUNS_FIELD_NUMBER: _ClassVar[int]
+    VERIFY_FIELD_NUMBER: _ClassVar[int]
     id: str
     kind: JobKind
     feature_group: str
@@ -102,7 +105,8 @@ class Job(_message.Message):
     optimize: OptimizeResponse
     vacuum: VacuumResponse
     runs: RunsResponse
-    def __init__(self, id: _Optional[str] = ..., kind: _Optional[_Union[JobKind, str]] = ..., feature_group: _Optional[str] = ..., state: _Optional[_Union[JobState, str]] = ..., created_by: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., updated_at_ms: _Optional[int] = ..., attempts: _Optional[int] = ..., is_cancellable: bool = ..., progress: _Optional[_Union[JobProgress, _Mapping]] = ..., error: _Optional[_Union[JobError, _Mapping]] = ..., load: _Optional[_Union[LoadResponse, _Mapping]] = ..., purge: _Optional[_Union[PurgeReceipt, _Mapping]] = ..., drop: _Optional[_Union[DropFeatureGroupResponse, _Mapping]] = ..., revert: _Optional[_Union[RevertResponse, _Mapping]] = ..., optimize: _Optional[_Union[OptimizeResponse, _Mapping]] = ..., vacuum: _Optional[_Union[VacuumResponse, _Mapping]] = ..., runs: _Optional[_Union[RunsResponse, _Mapping]] = ...) -> None: ...
+    verify: VerifyTableResponse
+    def __init__(self, id: _Optional[str] = ..., kind: _Optional[_Union[JobKind, str]] = ..., feature_group: _Optional[str] = ..., state: _Optional[_Union[JobState, str]] = ..., created_by: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., updated_at_ms: _Optional[int] = ..., attempts: _Optional[int] = ..., is_cancellable: bool = ..., progress: _Optional[_Union[JobProgress, _Mapping]] = ..., error: _Optional[_Union[JobError, _Mapping]] = ..., load: _Optional[_Union[LoadResponse, _Mapping]] = ..., purge: _Optional[_Union[PurgeReceipt, _Mapping]] = ..., drop: _Optional[_Union[DropFeatureGroupResponse, _Mapping]] = ..., revert: _Optional[_Union[RevertResponse, _Mapping]] = ..., optimize: _Optional[_Union[OptimizeResponse, _Mapping]] = ..., vacuum: _Optional[_Union[VacuumResponse, _Mapping]] = ..., runs: _Optional[_Union[RunsResponse, _Mapping]] = ..., verify: _Optional[_Union[VerifyTableResponse, _Mapping]] = ...) -> None: ...
 
 class JobProgress(_message.Message):
     __slots__ = ("step", "done", "total", "unit")
@@ -201,6 +205,26 @@ class VacuumResponse(_message.Message):
     recent_files: int
     pinned_files: int
     def __init__(self, dry_run: bool = ..., files: _Optional[int] = ..., bytes: _Optional[int] = ..., recent_files: _Optional[int] = ..., pinned_files: _Optional[int] = ...) -> None: ...
+
+class VerifyTableRequest(_message.Message):
+    __slots__ = ("feature_group",)
+    FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
+    feature_group: str
+    def __init__(self, feature_group: _Optional[str] = ...) -> None: ...
+
+class VerifyTableResponse(_message.Message):
+    __slots__ = ("files", "bytes", "files_without_checksums", "damaged_count", "damaged_files")
+    FILES_FIELD_NUMBER: _ClassVar[int]
+    BYTES_FIELD_NUMBER: _ClassVar[int]
+    FILES_WITHOUT_CHECKSUMS_FIELD_NUMBER: _ClassVar[int]
+    DAMAGED_COUNT_FIELD_NUMBER: _ClassVar[int]
+    DAMAGED_FILES_FIELD_NUMBER: _ClassVar[int]
+    files: int
+    bytes: int
+    files_without_checksums: int
+    damaged_count: int
+    damaged_files: _containers.RepeatedScalarFieldContainer[str]
+    def __init__(self, files: _Optional[int] = ..., bytes: _Optional[int] = ..., files_without_checksums: _Optional[int] = ..., damaged_count: _Optional[int] = ..., damaged_files: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class LoadRequest(_message.Message):
     __slots__ = ("options", "ipc", "commit", "file", "text")

@@ -273,7 +273,7 @@ class OfflineStatusResponse(_message.Message):
     def __init__(self, tables: _Optional[_Iterable[_Union[OfflineTableStatus, _Mapping]]] = ..., deleted: _Optional[_Iterable[_Union[DeletedFeatureGroup, _Mapping]]] = ...) -> None: ...
 
 class OfflineTableStatus(_message.Message):
-    __slots__ = ("feature_group", "location", "error", "imported_files", "imported_rows", "imported", "suspended", "waiting_files", "refused_files", "refused", "removed", "version", "files", "bytes", "rows", "small_files", "rewritten_files", "retention_seconds", "removed_until_us", "has_erased_versions")
+    __slots__ = ("feature_group", "location", "error", "imported_files", "imported_rows", "imported", "suspended", "waiting_files", "refused_files", "refused", "removed", "version", "files", "bytes", "rows", "small_files", "rewritten_files", "retention_seconds", "removed_until_us", "has_erased_versions", "verified_at_ms", "damaged_files")
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
     LOCATION_FIELD_NUMBER: _ClassVar[int]
     ERROR_FIELD_NUMBER: _ClassVar[int]
@@ -294,6 +294,8 @@ class OfflineTableStatus(_message.Message):
     RETENTION_SECONDS_FIELD_NUMBER: _ClassVar[int]
     REMOVED_UNTIL_US_FIELD_NUMBER: _ClassVar[int]
     HAS_ERASED_VERSIONS_FIELD_NUMBER: _ClassVar[int]
+    VERIFIED_AT_MS_FIELD_NUMBER: _ClassVar[int]
+    DAMAGED_FILES_FIELD_NUMBER: _ClassVar[int]
     feature_group: str
     location: str
     error: str
@@ -314,7 +316,9 @@ class OfflineTableStatus(_message.Message):
     retention_seconds: int
     removed_until_us: int
     has_erased_versions: bool
-    def __init__(self, feature_group: _Optional[str] = ..., location: _Optional[str] = ..., error: _Optional[str] = ..., imported_files: _Optional[int] = ..., imported_rows: _Optional[int] = ..., imported: _Optional[_Iterable[_Union[ImportedFile, _Mapping]]] = ..., suspended: _Optional[str] = ..., waiting_files: _Optional[int] = ..., refused_files: _Optional[int] = ..., refused: _Optional[_Iterable[_Union[OutsideFile, _Mapping]]] = ..., removed: _Optional[_Iterable[_Union[OutsideFile, _Mapping]]] = ..., version: _Optional[int] = ..., files: _Optional[int] = ..., bytes: _Optional[int] = ..., rows: _Optional[int] = ..., small_files: _Optional[int] = ..., rewritten_files: _Optional[int] = ..., retention_seconds: _Optional[int] = ..., removed_until_us: _Optional[int] = ..., has_erased_versions: bool = ...) -> None: ...
+    verified_at_ms: int
+    damaged_files: int
+    def __init__(self, feature_group: _Optional[str] = ..., location: _Optional[str] = ..., error: _Optional[str] = ..., imported_files: _Optional[int] = ..., imported_rows: _Optional[int] = ..., imported: _Optional[_Iterable[_Union[ImportedFile, _Mapping]]] = ..., suspended: _Optional[str] = ..., waiting_files: _Optional[int] = ..., refused_files: _Optional[int] = ..., refused: _Optional[_Iterable[_Union[OutsideFile, _Mapping]]] = ..., removed: _Optional[_Iterable[_Union[OutsideFile, _Mapping]]] = ..., version: _Optional[int] = ..., files: _Optional[int] = ..., bytes: _Optional[int] = ..., rows: _Optional[int] = ..., small_files: _Optional[int] = ..., rewritten_files: _Optional[int] = ..., retention_seconds: _Optional[int] = ..., removed_until_us: _Optional[int] = ..., has_erased_versions: bool = ..., verified_at_ms: _Optional[int] = ..., damaged_files: _Optional[int] = ...) -> None: ...
 
 class ImportedFile(_message.Message):
     __slots__ = ("path", "rows", "imported_at_ms")

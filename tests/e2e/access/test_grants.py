@@ -25,7 +25,7 @@ def rights(client, group="people"):
         "get": ("GetRecord", {**GET, "feature_group": group}),
         "sql": ("Sql", {"sql": f"SELECT count(*) FROM {group}"}),
         "put": ("PutRecord", person(group, id=2)),
-        "tag": ("AddTags", {"feature_group": group, "tags": {"a": "b"}}),
+        "tag": ("UpdateTags", {"feature_group": group, "set": {"a": "b"}}),
     }
     statuses = {name: client.status(method, **request) for name, (method, request) in calls.items()}
     assert set(statuses.values()) <= {"OK", "PERMISSION_DENIED"}, statuses

@@ -77,11 +77,11 @@ def test_uploads_into_a_table_get_the_key(store, lake):
     assert [key for path, key in staged.items() if not path.endswith(".json")] == ["alias/uploads"]
 
 
-def test_an_offline_key_without_an_effect_is_logged_and_an_online_key_is_refused(server, name):
+def test_keys_without_an_effect_are_refused(server, name):
     with pytest.raises(ClientError, match="Validation.*does not encrypt"):
         create(server, name, None, OnlineStoreConfig=ONLINE_KEY)
-    create(server, name, "alias/offline")
-    wait_until(lambda: warnings(server, "offline", name), 60, "the warning")
+    with pytest.raises(ClientError, match="Validation.*not on S3"):
+        create(server, name, "alias/offline")
 
 
 def test_a_refused_key_stops_only_its_own_group_and_loses_no_event(store, proxy, tmp_path):

@@ -288,7 +288,7 @@ def create_groups_with_every_option(project, control):
         FeatureGroupName="iceberg", RecordIdentifierFeatureName="id", EventTimeFeatureName="at",
         FeatureDefinitions=[{"FeatureName": name, "FeatureType": "String"} for name in ["id", "at"]],
         OnlineStoreConfig={"EnableOnlineStore": True}, RoleArn="arn:aws:iam::123456789012:role/store",
-        OfflineStoreConfig={"S3StorageConfig": {"S3Uri": "s3://lake/ice", "KmsKeyId": "key"}, "TableFormat": "Iceberg"})
+        OfflineStoreConfig={"S3StorageConfig": {"S3Uri": "s3://lake/ice"}, "TableFormat": "Iceberg"})
 
 
 def create_services_with_every_option(project):

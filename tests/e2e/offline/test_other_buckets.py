@@ -9,6 +9,7 @@ import socket
 import subprocess
 
 import pytest
+from google_xml_api import GoogleXmlApi
 from links import SlowLink
 from object_stores import ADMIN, BUCKET, Moto
 from servers import Server, free_ports, wait_until
@@ -34,9 +35,10 @@ def google(directory, port):
     (directory / "buckets" / BUCKET).mkdir(parents=True)
     with emulator("fake-gcs-server", port, "-scheme=http", "-host=127.0.0.1", f"-port={port}", "-backend=memory",
                   f"-public-host=127.0.0.1:{port}", f"-data={directory / 'buckets'}"):
-        account = {"gcs_base_url": f"http://127.0.0.1:{port}", "disable_oauth": True, "client_email": "",
-                   "private_key": "", "private_key_id": ""}
-        yield "gs", {"GOOGLE_SERVICE_ACCOUNT_KEY": json.dumps(account), "GOOGLE_ALLOW_HTTP": "true"}
+        with GoogleXmlApi(port) as api:
+            account = {"gcs_base_url": f"http://127.0.0.1:{api.port}", "disable_oauth": True, "client_email": "",
+                       "private_key": "", "private_key_id": ""}
+            yield "gs", {"GOOGLE_SERVICE_ACCOUNT_KEY": json.dumps(account), "GOOGLE_ALLOW_HTTP": "true"}
 
 
 @contextlib.contextmanager

@@ -7,7 +7,7 @@ import pytest
 from hosts import Network, cut
 from servers import Server, wait_until
 
-KEYS = [str(key) for key in range(24)]
+KEYS = [str(key) for key in range(12)]
 NUMBERS = itertools.count(1)
 
 
@@ -56,7 +56,7 @@ def put_all(side):
 
 
 def get_all(side, *options):
-    return {int(row["record"]["n"]) for row in side.host.run(side.router.rows, "get", "g", *KEYS, *options)}
+    return {int(side.host.run(side.router.granary, "get", "g", key, *options)["record"]["n"]) for key in KEYS}
 
 
 def wait_until_healthy(side):

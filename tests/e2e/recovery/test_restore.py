@@ -4,7 +4,6 @@ A docstring names in quotes the failures that its test covers. `restore_faults.p
 """
 
 import json
-import os
 import re
 import time
 import types
@@ -227,7 +226,7 @@ def test_a_frozen_cluster_moves_to_other_shards_without_a_lost_write(story):
         old.change("freeze")
     old.wait_until_read_only()
     old.wait_for_advice("frozen", "granary cluster unfreeze")
-    result = new.restore("--yes", "--shard-count=2")
+    result = new.restore("--yes", "--shard-count=2", "--read-only")
     proof = result["proof"]
     assert result["plan"]["was_frozen"] and (result["plan"]["source_shards"], proof["shards"]) == (3, 2)
     assert (proof["replayed"], proof["restored"]) == (old.state(), new.state())
@@ -236,12 +235,13 @@ def test_a_frozen_cluster_moves_to_other_shards_without_a_lost_write(story):
     old.wait_for_advice("a restore has replaced this cluster", "send the clients to the new cluster")
     old.change("unfreeze", code=IN_USE)
     assert old.get(PEOPLE, 1)["found"]
-    for stored_catalog in new.lake.glob("_granary/catalog/3-*/*"):
-        os.utime(stored_catalog, (0, time.time() - 15 * 60))
-    read = lambda: old.online.outcome("GetRecord", feature_group=PEOPLE, record_identifier="1")[1]
-    wait_until(lambda: "a restore has replaced" in read(), PATIENCE, "the old cluster refuses reads", pause=0.5)
+    assert new.serve().get(PEOPLE, 1)["found"] and new.online.status("PutRecord", **person(PEOPLE)) == "UNAVAILABLE"
+    assert old.get(PEOPLE, 1)["found"]
+    new.restore("--yes", "--shard-count=2")
+    assert "a restore has replaced" in old.online.outcome("GetRecord", feature_group=PEOPLE, record_identifier="1")[1]
     kill(*old.processes)
-    story.site = new.serve()
+    story.site = new
+    new.wait_until_healthy()
     story.ledger.check(new)
 
 

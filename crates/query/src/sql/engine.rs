@@ -87,7 +87,10 @@ impl Engine {
         let memory = MeasuredPool::new(Arc::new(pool), settings.memory.clone(), memory);
         let environment = environment(temp_files.clone(), memory.clone())?;
         let url = ObjectStoreUrl::parse(WAREHOUSE_URL)?;
-        environment.register_object_store(url.as_ref(), warehouse.object_store());
+        // The second replaces DataFusion's own store for local files, which verifies nothing.
+        for url in [url.as_ref(), warehouse.root()] {
+            environment.register_object_store(url, warehouse.object_store());
+        }
         let builder = SessionStateBuilder::new()
             .with_runtime_env(Arc::clone(&environment))
             .with_query_planner(extension.query_planner());

@@ -38,6 +38,8 @@ use crate::telemetry;
 /// longer.
 const READY_TIMEOUT: Duration = Duration::from_secs(120);
 const READY_POLL: Duration = Duration::from_millis(10);
+/// Has the [`Layout`], in the data directory.
+const LAYOUT_FILE: &str = "dev.json";
 /// This cluster never grows, so it needs no more.
 const DEFAULT_SHARDS: u32 = 3;
 
@@ -151,7 +153,9 @@ impl Cluster {
     ) -> anyhow::Result<Self> {
         let (nodes, data_dir) = (options.nodes, config.node.data_dir.clone());
         fs::create_dir_all(&data_dir).with_context(|| format!("create data directory {}", data_dir.display()))?;
-        crate::private_files::protect(&data_dir).context("make the data directory private")?;
+        for path in [&data_dir.join(LAYOUT_FILE), &data_dir] {
+            crate::private_files::protect(path).context("make the data directory private")?;
+        }
         let registry = telemetry::registry(&runtime)?;
         let runtime = telemetry::traces::attach(config, runtime, &registry)?;
         let security = Security::start(config, &runtime, &registry, Some(AccessKey::generate(CLUSTER, &[])?)).await?;
@@ -325,7 +329,7 @@ async fn bind_node_ports(
     api: SocketAddr,
     nodes: u32,
 ) -> anyhow::Result<(Vec<Port>, Vec<String>)> {
-    let file = data_dir.join("dev.json");
+    let file = data_dir.join(LAYOUT_FILE);
     let layout = if file.exists() {
         serde_json::from_slice(&fs::read(&file)?)
             .with_context(|| format!("read {}, remove the file if it is damaged", file.display()))?
