@@ -6,17 +6,22 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::time::Duration;
 
 use granary_catalog::CatalogView;
 use granary_offline_store::{LogSegment, OfflineTable, Warehouse};
 use granary_runtime::Runtime;
 use granary_types::{FeatureGroup, FeatureGroupId, FeatureGroupStatus, StreamId};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::metadata::MetadataPublisher;
 use crate::tables::FailingTables;
 use crate::trim_points::TrimPoints;
 use crate::{Error, Settings};
+
+/// The least time between two audits of a healthy table in a bucket, where each request costs money.
+const PAUSE_IN_BUCKETS: Duration = Duration::from_mins(20);
 
 /// The task that audits one table after the other.
 #[derive(Debug)]
@@ -35,6 +40,7 @@ pub(crate) struct Auditor {
 struct AuditedTable {
     table: OfflineTable,
     log: LogSegment,
+    audited_at: Instant,
 }
 
 impl Auditor {
@@ -46,6 +52,10 @@ impl Auditor {
             let mut groups = self.trim_points.groups();
             groups.extend(self.catalog.borrow().warehouse.iter().flat_map(|warehouse| warehouse.witnesses.keys()));
             let Some(id) = schedule.next_group(&groups, &self.failing) else { continue };
+            let is_recent = |it: &AuditedTable| self.runtime.instant() < it.audited_at + PAUSE_IN_BUCKETS;
+            if self.warehouse.is_bucket() && !self.failing.contains(id) && audited.get(&id).is_some_and(is_recent) {
+                continue;
+            }
             let known = audited.remove(&id);
             let live =
                 |group: &Arc<FeatureGroup>| group.offline.is_some() && group.status == FeatureGroupStatus::Created;
@@ -97,7 +107,7 @@ impl Auditor {
         if !is_unchanged || self.publisher.iceberg.is_failing(group.id) {
             self.publisher.queue(&table);
         }
-        Ok(AuditedTable { table, log })
+        Ok(AuditedTable { table, log, audited_at: self.runtime.instant() })
     }
 }
 

@@ -108,7 +108,7 @@ impl Compactor {
             &warehouse,
             &settings,
             metrics.freshness.clone(),
-            Turns::new(&flushes),
+            Turns::new(&flushes, &warehouse),
             registry,
         )?);
         let writer = TableWriter {
@@ -454,7 +454,8 @@ fn table_tasks(
         failing: tables.failing.clone(),
         interval: settings.scrub_interval,
     };
-    let (checkpointer, scans, rounds) = (publisher.clone(), Turns::new(flushes), Turns::new(flushes));
+    let (checkpointer, scans, rounds) =
+        (publisher.clone(), Turns::new(flushes, warehouse), Turns::new(flushes, warehouse));
     vec![
         ("create-tables", async move { creator.run().await }.boxed()),
         ("import-files", async move { importer.run(scans).await }.boxed()),

@@ -144,7 +144,7 @@ impl FailingTables {
         self.update_metrics(&failing);
     }
 
-    fn contains(&self, group: FeatureGroupId) -> bool {
+    pub(crate) fn contains(&self, group: FeatureGroupId) -> bool {
         self.tables.lock().contains_key(&group)
     }
 

@@ -1,16 +1,15 @@
-//! Chooses the tables of a round of background work, so that an idle table costs few requests.
+//! Chooses the tables of a round of background work, so that an idle table in a bucket costs few requests.
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
 use granary_catalog::CatalogView;
+use granary_offline_store::Warehouse;
 use granary_types::{FeatureGroup, FeatureGroupId, TableWitness};
 use parking_lot::Mutex;
 
-/// About this many idle tables have their turn in each round,
-const IDLE_PER_ROUND: usize = 8;
-/// and each at least once in this many rounds.
-const ROUNDS_MAX: usize = 20;
+/// An idle table in a bucket has its turn once in this many rounds.
+const IDLE_ROUNDS: usize = 20;
 
 /// The number of flushes of each table. Clones share them.
 #[derive(Debug, Clone, Default)]
@@ -34,12 +33,14 @@ type Activity = (Option<u64>, u64, Option<TableWitness>);
 pub(crate) struct Turns {
     flushes: FlushCounts,
     seen: HashMap<FeatureGroupId, Activity>,
+    idle_rounds: usize,
     round: usize,
 }
 
 impl Turns {
-    pub(crate) fn new(flushes: &FlushCounts) -> Self {
-        Self { flushes: flushes.clone(), seen: HashMap::new(), round: 0 }
+    pub(crate) fn new(flushes: &FlushCounts, warehouse: &Warehouse) -> Self {
+        let idle_rounds = if warehouse.is_bucket() { IDLE_ROUNDS } else { 1 };
+        Self { flushes: flushes.clone(), seen: HashMap::new(), idle_rounds, round: 0 }
     }
 
     /// Begins a round. Returns those of `groups` that have changed since the last, and the idle ones whose turn it is.
@@ -51,7 +52,9 @@ impl Turns {
             let witness = catalog.warehouse.as_ref().map(|warehouse| warehouse.witness(group.id));
             let activity = (flushes.get(&group.id).copied(), group.updated_at_ms, witness);
             self.seen.insert(group.id, activity);
-            if before.get(&group.id) != Some(&activity) || has_turn(group.id, groups.len(), self.round) {
+            if before.get(&group.id) != Some(&activity)
+                || (group.id.0 as usize + self.round).is_multiple_of(self.idle_rounds)
+            {
                 due.push(Arc::clone(group));
             }
         }
@@ -61,21 +64,5 @@ impl Turns {
     /// Makes a group due in the next round.
     pub(crate) fn repeat(&mut self, group: FeatureGroupId) {
         self.seen.remove(&group);
-    }
-}
-
-fn has_turn(group: FeatureGroupId, groups: usize, round: usize) -> bool {
-    (group.0 as usize + round).is_multiple_of(groups.div_ceil(IDLE_PER_ROUND).clamp(1, ROUNDS_MAX))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn few_tables_have_every_round_and_many_one_in_twenty() {
-        for (groups, turns) in [(1, 40), (8, 40), (16, 20), (160, 2), (5_000, 2)] {
-            assert_eq!((0..40).filter(|round| has_turn(FeatureGroupId(7), groups, *round)).count(), turns);
-        }
     }
 }

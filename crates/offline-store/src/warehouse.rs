@@ -13,7 +13,7 @@ pub(crate) mod owner;
 mod read_only_store;
 mod sealing_store;
 mod stored_catalogs;
-mod verifying_store;
+pub(crate) mod verifying_store;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -264,7 +264,7 @@ impl Warehouse {
     }
 
     /// Whether the warehouse is in a bucket, where other programs find it without Granary.
-    pub(crate) fn is_bucket(&self) -> bool {
+    pub fn is_bucket(&self) -> bool {
         BUCKET_SCHEMES.contains(&self.root.scheme())
     }
 
@@ -363,12 +363,14 @@ impl Warehouse {
     }
 }
 
-/// Opens the newest version of any Delta table, for reading. `store` is the whole bucket or disk of `url`.
+/// Opens the newest version of any Delta table, for reading. `store` is the whole bucket or disk of `url`. Files that
+/// Granary wrote are verified.
 ///
 /// # Errors
 /// [`Error::Table`] if the log cannot be read.
 pub fn open_delta_table(url: Url, store: Arc<dyn ObjectStore>) -> BoxFuture<'static, Result<DeltaTable, Error>> {
     register_schemes();
+    let store = Arc::new(VerifyingStore { store, seals: Seals::default() });
     Box::pin(
         async move { Ok(DeltaTableBuilder::from_url(url.clone())?.with_storage_backend(store, url).load().await?) },
     )

@@ -49,7 +49,7 @@ impl DeltaSource {
             config.options_mut().execution.parquet.schema_force_view_types = false;
             let context = SessionContext::new_with_config(config);
             let state = Arc::new(context.state());
-            table.update_datafusion_session(&*state).map_err(unreadable)?;
+            context.register_object_store(&location.url, table.log_store().root_object_store(None));
             let provider = table.table_provider().with_session(state).await.map_err(unreadable)?;
             let snapshot = table.snapshot().map_err(unreadable)?;
             let commit = table.log_store().read_commit_entry(snapshot.version()).await.map_err(unreadable)?;

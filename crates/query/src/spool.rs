@@ -111,29 +111,42 @@ impl Spool {
 pub struct SpooledRows(TempFile);
 
 impl SpooledRows {
-    /// Copies an object that [`Self::upload`] has written into an empty temporary file.
-    pub(crate) async fn download(file: TempFile, store: &dyn ObjectStore, path: &Path) -> Result<Self, Error> {
+    /// Copies an object that [`Self::upload`] has written into an empty temporary file, and verifies its checksum.
+    pub(crate) async fn download(
+        file: TempFile,
+        store: &dyn ObjectStore,
+        path: &Path,
+        crc32: Option<u32>,
+    ) -> Result<Self, Error> {
+        let mut checksum = crc32fast::Hasher::new();
         let (mut writer, mut parts) = (file.open_writer()?, store.get(path).await?.into_stream());
         while let Some(part) = parts.try_next().await? {
+            checksum.update(&part);
             writer.write_all(&part).map_err(ArrowError::from)?;
+        }
+        if crc32.is_some_and(|crc32| crc32 != checksum.finalize()) {
+            let message = format!("the stored labels are damaged: restore them, or save the set again path={path}");
+            return Err(ApiError::new(ErrorKind::Corrupt, message).into());
         }
         writer.flush().map_err(ArrowError::from)?;
         Ok(Self(file))
     }
 
-    /// Stores the rows as an object.
+    /// Stores the rows as an object, and returns its checksum.
     ///
     /// # Errors
     /// Those of the object store.
-    pub(crate) async fn upload(&self, store: &dyn ObjectStore, path: &Path) -> Result<(), Error> {
+    pub(crate) async fn upload(&self, store: &dyn ObjectStore, path: &Path) -> Result<u32, Error> {
+        let mut checksum = crc32fast::Hasher::new();
         let mut upload = WriteMultipart::new_with_chunk_size(store.put_multipart(path).await?, PART_BYTES);
         let (mut file, mut part) = (self.0.open()?, vec![0; PART_BYTES]);
         while let len @ 1.. = file.read(&mut part).map_err(ArrowError::from)? {
             upload.wait_for_capacity(2).await?;
             upload.write(&part[..len]);
+            checksum.update(&part[..len]);
         }
         upload.finish().await?;
-        Ok(())
+        Ok(checksum.finalize())
     }
 
     /// Reads the batches in their order.

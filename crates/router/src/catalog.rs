@@ -73,6 +73,7 @@ impl Router {
             return Err(catalog_missing(&self.context.view()));
         }
         let context = &self.context;
+        context.replicas.check_reach()?;
         let deadline = context.deadline(timeout);
         let limit = deadline.remaining(&context.runtime, context.settings.catalog_wait).unwrap_or_default();
         // Boxed, because it is rarely needed, and would make the futures of all requests larger.

@@ -104,6 +104,14 @@ impl ReplicaClient {
         self.health.suspect(node);
     }
 
+    /// Refuses a call that needs the meta group while [`Self::is_cut_off`].
+    ///
+    /// # Errors
+    /// `Unavailable`.
+    pub fn check_reach(&self) -> Result<(), Error> {
+        if self.is_cut_off() { Err(ReplicaCallError::CutOff.into_error()) } else { Ok(()) }
+    }
+
     /// Whether silent nodes keep most shards from this client. Another client may well reach them.
     pub fn is_cut_off(&self) -> bool {
         let view = Arc::clone(&self.catalog.borrow());
@@ -151,12 +159,18 @@ impl ReplicaClient {
         Fut: Future<Output = Result<T, ReplicaCallError>>,
     {
         let view = Arc::clone(&self.catalog.borrow());
-        if policy == ReplicaPolicy::Leader && view.shard(shard).is_some_and(|it| self.health.is_cut_off_from(it)) {
+        let is_cut_off = view.shard(shard).is_some_and(|it| self.health.is_cut_off_from(it));
+        if policy == ReplicaPolicy::Leader && is_cut_off {
             return Err(ShardCallError::nothing_sent(ReplicaCallError::CutOff));
         }
         let mut replicas = ReplicaSelector::new(&self.leaders, &self.health, &view, shard, policy);
         let (mut last_error, mut may_have_run, mut is_paid) = (None, false, true);
         while let Some((node, address)) = replicas.next(&view) {
+            // Those that can answer were called first.
+            if is_cut_off && self.health.is_silent(node) {
+                last_error = Some(ReplicaCallError::CutOff);
+                break;
+            }
             let channel = match self.channel_to(&view, node, address) {
                 Ok(channel) => channel,
                 Err(error) => {

@@ -75,7 +75,6 @@ class Access:
 
 @pytest.fixture(scope="module")
 def access(tmp_path_factory):
-    # A server of its own, because the first policy cannot be undone.
     directory = tmp_path_factory.mktemp("iam")
     with Server(directory) as server:
         control = server.client("sagemaker")
@@ -97,11 +96,13 @@ def random_action(rng, action):
     return rng.choices([f"{service}:{with_wildcards(rng, name)}", "*", "kms:Decrypt"], [18, 1, 1])[0]
 
 
-def random_resource(rng, action):
+def random_resource(rng, action, effect):
     arn = rng.choice(RESOURCES[action])
     if arn == "*" or rng.random() < 0.1:
         return "*"
-    arn = rng.choices([arn, arn.lower(), arn[:-1], arn.replace("east", "west")], [7, 1, 1, 1])[0]
+    # Unlike on AWS, a Deny covers other regions and letter cases too.
+    elsewhere = 1 if effect == "Allow" else 0
+    arn = rng.choices([arn, arn.lower(), arn[:-1], arn.replace("east", "west")], [7, elsewhere, 1, elsewhere])[0]
     _, partition, service, *others = arn.split(":")
     return ":".join(["arn", with_wildcards(rng, partition), service, *(with_wildcards(rng, it) for it in others)])
 
@@ -109,9 +110,10 @@ def random_resource(rng, action):
 def random_statement(rng):
     chosen = rng.sample(list(RESOURCES), rng.randint(1, 4))
     actions = [random_action(rng, action) for action in chosen]
-    resources = [random_resource(rng, rng.choice(chosen)) for _ in range(rng.choice([1, 1, 2, 3, 12]))]
+    effect = rng.choice(["Allow", "Allow", "Deny"])
+    resources = [random_resource(rng, rng.choice(chosen), effect) for _ in range(rng.choice([1, 1, 2, 3, 12]))]
     return {
-        "Effect": rng.choice(["Allow", "Allow", "Deny"]),
+        "Effect": effect,
         rng.choice(["Action", "Action", "NotAction"]): actions if len(actions) > 1 else actions[0],
         "Resource": resources if len(resources) > 1 else resources[0],
     }
@@ -131,7 +133,9 @@ def test_random_documents_give_the_decisions_of_moto(access):
         access.put(statements, "--skip-unknown-actions")
         oracle = IAMPolicy(access.file.read_text())
         for action, arn in REQUESTS:
-            expected = oracle.is_action_permitted(action, arn).name
+            needed = [("granary:RunQuery", "*")] * (action == "granary:ReadHistory") + [(action, arn)]
+            decisions = [oracle.is_action_permitted(*it).name for it in needed]
+            expected = next((it for it in decisions if it != PERMITTED), PERMITTED)
             assert access.decide(action, arn) == expected, (seed, action, arn, statements)
             counts[expected] += 1
     assert min(counts[it] for it in (PERMITTED, DENIED, NEUTRAL)) > counts.total() / 10, counts
@@ -194,10 +198,7 @@ def test_a_tag_cannot_pass_for_another(access):
             assert access.decide("GetRecord", "raw") == (expected if "set" in change else NEUTRAL)
 
 
-def test_a_note_says_that_the_arn_of_a_database_does_not_cover_its_tables(access):
-    def deny(resource):
-        return access.put([statement("Allow", "glue:*"), statement("Deny", "glue:*", f"arn:aws:glue:*:*:{resource}")])
-
-    assert "table/<database>/*" in deny("database/sagemaker_featurestore")
-    assert "table/<database>/*" not in deny("table/sagemaker_featurestore/*")
+@pytest.mark.parametrize("resource", ["catalog", "database/sagemaker_featurestore", "table/sagemaker_featurestore/*"])
+def test_a_deny_for_another_account_covers_a_table_and_what_contains_it(access, resource):
+    access.put([statement("Allow", "glue:*"), statement("Deny", "glue:*", f"arn:aws:glue:eu-west-1:123456789012:{resource}")])
     assert access.decide("glue:GetTable", TABLE) == DENIED

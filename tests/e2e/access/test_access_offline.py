@@ -15,7 +15,7 @@ from botocore.exceptions import ClientError
 from athena_queries import ended, failure, start
 from glue_tables import EVERYBODY, change
 from principals import create_group, denied, serving
-from secured import SALARY, TIME, Client, Identity
+from secured import ALL_BUT_ADMINISTRATION, SALARY, TIME, Client, Identity
 from servers import wait_until
 from users import ROLE, code
 
@@ -39,8 +39,9 @@ when { resource.arn == "arn:aws:athena:us-east-1:000000000000:workgroup/q" || re
 
 
 @pytest.fixture(scope="module")
-def no_policy(tmp_path_factory):
-    with serving(tmp_path_factory.mktemp("no-policy")) as lake:
+def all_permitted(tmp_path_factory):
+    with serving(tmp_path_factory.mktemp("all-permitted")) as lake:
+        lake.admin.granary("access", "put", "all", "-", text=ALL_BUT_ADMINISTRATION)
         yield lake
 
 
@@ -329,12 +330,12 @@ def test_changes_are_audited(lake):
     assert "table/audited/t" in entries[1]["resource"] and ROLE in str(entries[2]["details"])
 
 
-def test_executions_are_private(no_policy):
-    alice, bob, token = no_policy.alice.athena, no_policy.bob.athena, uuid.uuid4().hex
+def test_executions_are_private(all_permitted):
+    alice, bob, token = all_permitted.alice.athena, all_permitted.bob.athena, uuid.uuid4().hex
     execution, again, other = (start(athena, "SELECT 1", ClientRequestToken=token) for athena in (alice, alice, bob))
     assert execution == again != other
     ended(alice, execution)
-    for athena in (alice, no_policy.admin.athena):
+    for athena in (alice, all_permitted.admin.athena):
         assert athena.get_query_results(QueryExecutionId=execution)["ResultSet"]["Rows"]
         assert execution in athena.list_query_executions()["QueryExecutionIds"]
     for call in (bob.get_query_execution, bob.get_query_results, bob.stop_query_execution):
@@ -343,7 +344,7 @@ def test_executions_are_private(no_policy):
     assert execution not in bob.list_query_executions()["QueryExecutionIds"]
 
 
-@pytest.mark.parametrize("fixture", ["no_policy", "lake"])
+@pytest.mark.parametrize("fixture", ["all_permitted", "lake"])
 def test_results_are_private(request, fixture):
     lake = request.getfixturevalue(fixture)
     alice, bob, select = lake.alice, lake.bob, "SELECT 'mine' AS id"
@@ -368,8 +369,8 @@ def test_results_are_private(request, fixture):
     assert b"mine" in bob.s3.get_object(**shared)["Body"].read()
 
 
-def test_uploads_are_private(no_policy):
-    alice, bob, upload = no_policy.alice.s3, no_policy.bob.s3, {"Bucket": "files", "Key": "large"}
+def test_uploads_are_private(all_permitted):
+    alice, bob, upload = all_permitted.alice.s3, all_permitted.bob.s3, {"Bucket": "files", "Key": "large"}
     upload["UploadId"] = alice.create_multipart_upload(**upload)["UploadId"]
     parts = {"Parts": [{"PartNumber": 1, "ETag": alice.upload_part(PartNumber=1, Body=b"a", **upload)["ETag"]}]}
     assert code(bob.upload_part, PartNumber=1, Body=b"b", **upload) == "NoSuchUpload"

@@ -129,7 +129,7 @@ def test_from_the_first_start_to_deny_by_default_across_crashes(cluster, tmp_pat
         key, file = printed_key(restart()), dev.directory / "keys"
         assert (who(dev, key), who(dev, Identity()), file.stat().st_mode & 0o777) == ("admin", UNKNOWN, 0o600)
         bob = printed_key(granary("access", "create-key", "bob", "--file", file))
-        wait_until(lambda: get(dev.client(bob))[0] == "OK", 30, "without a policy, every key reads")
+        wait_until(lambda: get(dev.client(bob))[0] == DENIED, 30, "the key is known, and has no rights")
         assert dev.client(bob).status("PutPolicy", name="mine", text=EVERYTHING) == DENIED
         assert dev.client(bob, dev.port + 1).status("ChangeCluster", set_paused=True) == DENIED
 
@@ -142,7 +142,7 @@ def test_from_the_first_start_to_deny_by_default_across_crashes(cluster, tmp_pat
 
         assert key.key[1] not in restart() + dev.log.read_text()
         assert [get(dev.client(caller))[0] for caller in (alice, bob)] == ["OK", DENIED]
-        dev.client(key).granary("access", "delete", "analysts")
+        dev.client(key).granary("access", "revoke", "role:analysts", "reader", "*")
         assert get(dev.client(alice))[0] == DENIED
         restart()
         assert [get(dev.client(caller))[0] for caller in (alice, key)] == [DENIED, "OK"]
@@ -220,7 +220,7 @@ def test_explain_names_the_statement_that_decides(policy, admin):
     for arguments, expected in {
         "alice GetRecord users": r"^allowed.*test/growth-owns-its-groups.*hasTag.*salary +test/salary-is-for-hr",
         "alice GetRecord ledger": "^denied.*no statement permits",
-        "alice PutRecord users": "^denied.*test/writes-from-inside",
+        "alice PutRecord users --source-ip 11.1.2.3": "^denied.*test/writes-from-inside",
         "alice PutRecord users --source-ip 10.1.2.3": "^allowed",
         "admin PutRecord users": "^allowed.*administrators",
     }.items():

@@ -221,6 +221,7 @@ GRANT = {"Principal": {"DataLakePrincipalIdentifier": ROLE},
 LOCATION = {"ResourceArn": "arn:aws:s3:::files/t"}
 # Further parameters of served operations.
 REQUESTS = {
+    "PutBucketPolicy": {"Policy": '{"Statement": []}'},
     "CreateFeatureGroup": {
         "FeatureGroupName": "newer", "RecordIdentifierFeatureName": "id", "EventTimeFeatureName": "at",
         "FeatureDefinitions": [{"FeatureName": name, "FeatureType": "String"} for name in ("id", "at")],

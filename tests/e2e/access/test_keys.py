@@ -24,7 +24,7 @@ def cluster(tmp_path_factory):
         subprocess.run(["sh", "-ec", CREATE_ROOT + ISSUE], cwd=directory, check=True)
         cluster.roots = directory / "ca.crt"
         tls = {"tls.certificate": directory / "tls.crt", "tls.key": directory / "tls.key", "tls.ca": cluster.roots}
-        cluster.start(cluster.authentication | tls | {"auth.audit_log": directory / "audit"})
+        cluster.start(cluster.authentication | tls | {"auth.audit_log": directory / "audit"}).permit_all()
         create_people(cluster.router.client(cluster.admin), "users")
         yield cluster
 

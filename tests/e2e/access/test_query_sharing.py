@@ -106,9 +106,9 @@ def holding(cluster, *clients, running=0):
         done.set()
 
 
-def refusal(client, method="Sql", **request):
+def refusal(client, method="Sql", expected="RESOURCE_EXHAUSTED", **request):
     status, message = client.outcome(method, **request or {"sql": "SELECT 1"})
-    assert status == "RESOURCE_EXHAUSTED", message
+    assert status == expected, message
     return message
 
 
@@ -282,14 +282,14 @@ def test_a_nested_loop_join_that_does_not_fit_is_refused(cluster):
 
 @pytest.mark.parametrize("call", ["string_agg(s, '')", "string_agg(DISTINCT s, '')", "array_agg(s)", "array_agg(s ORDER BY k)"])
 def test_large_groups_are_refused(cluster, call):
-    assert "operation=aggregate" in refusal(cluster.root, sql=f"SELECT {call} IS NULL FROM {TEXTS.format(34000)} GROUP BY k % 7")
+    assert "operation=aggregate" in refusal(cluster.root, expected="INVALID_ARGUMENT", sql=f"SELECT {call} IS NULL FROM {TEXTS.format(34000)} GROUP BY k % 7")
 
 
 def test_keys_count_for_each_grouping_set(cluster):
     rows = f"(SELECT s, {', '.join(f'k + {n} AS {name}' for n, name in enumerate('abcdefgh', 1))} FROM {LARGE_COLUMN})"
     cube = f"SELECT count(*) FROM {rows} GROUP BY CUBE"
     assert cluster.root.status("Sql", sql=f"{cube} (s, a, b)") == "OK"
-    message = refusal(cluster.root, sql=f"{cube} (s, a, b, c, d, e, f, g, h)")
+    message = refusal(cluster.root, expected="INVALID_ARGUMENT", sql=f"{cube} (s, a, b, c, d, e, f, g, h)")
     assert re.search("the copies of a value .* operation=aggregate", message), message
 
 
@@ -398,7 +398,7 @@ def test_a_call_with_too_many_steps_is_refused(cluster, call):
 def test_a_cancelled_query_stops_planning(cluster):
     wait_for_calls(cluster, 0)
     before = processor_seconds(cluster.query)
-    slow = by_grpc(cluster.alice, f"SELECT value{' + value' * 600} FROM range(1)")
+    slow = by_grpc(cluster.alice, f"SELECT value{'::int::bigint' * 2_400} FROM range(1)")
     wait_until(lambda: processor_seconds(cluster.query) > before + 2, 60, "a long step of the planning", pause=0.2)
     slow.cancel()
     wait_for_calls(cluster, 0)

@@ -20,7 +20,7 @@ def guarded(tmp_path_factory):
     directory = tmp_path_factory.mktemp("guarded")
     keys = directory / "access-keys"
     keys.write_text(f"# rotated\n{KEY} {SECRET}\n{' '.join(OTHER)}\n")
-    with Server(directory, {"auth.access_keys": f"file:{keys}"}) as server:
+    with Server(directory, {"auth.access_keys": f"file:{keys}", "auth.administrators": [KEY, OTHER[0]]}) as server:
         yield server
     assert SECRET not in (directory / "server.log").read_text()
 

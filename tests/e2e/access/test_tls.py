@@ -24,7 +24,7 @@ WORKLOAD = "spiffe://example.org/model"
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     with Cluster(tmp_path_factory.mktemp("tls")) as cluster:
-        cluster.start(cluster.authentication | cluster.tls)
+        cluster.start(cluster.authentication | cluster.tls).permit_all()
         cluster.ports = {port for process in cluster.processes for port in (process.port, process.probes)}
         create_people(cluster.router.client(cluster.admin), "users")
         # For the last test, so that it need not wait.

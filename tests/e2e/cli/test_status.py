@@ -129,8 +129,8 @@ def test_one_seed_and_two_more_nodes_get_three_replicas(tmp_path):
     with Cluster(tmp_path, ["node", "router", "compactor"]) as cluster:
         put = writer(cluster.start({"cluster.shards": 2}), 10)
         assert not put()
-        for replicas in (1, 2):
-            wait_for_problem(cluster, f"{replicas} of the 3 replicas that cluster.replicas asks for")
+        for _ in range(2):
+            wait_for_problem(cluster, "3 of 3 Raft groups have fewer than the 3 replicas")
             cluster.add("node").start()
         wait_until(lambda: not cluster.router.status()["problems"], 90, "no problems", pause=0.5)
         assert [len(node["replicas"]) for node in cluster.router.status()["nodes"]] == [3, 3, 3]
@@ -219,14 +219,16 @@ def test_callers_that_stop_waiting_are_failures_and_the_silent_node_is_named(tmp
         cluster.router.output("feature-group", "create", "users", "--record-identifier=id", "--event-time=at")
         cluster.router.run("get", "users", "1")
 
-        def failures_after_a_get():
+        def get(_):
             with contextlib.suppress(OSError):
                 urllib.request.urlopen(f"{cluster.router.endpoint}/FeatureGroup/users?RecordIdentifierValueAsString=1", timeout=0.3)
-            metrics = urllib.request.urlopen(f"{cluster.router.endpoint}/metrics", timeout=30).read().decode()
-            return sum(map(int, re.findall(r'requests_total{operation="get_record",outcome="unknown"} (\d+)', metrics)))
 
-        with paused(*cluster.nodes):
-            wait_until(lambda: failures_after_a_get() >= 15, 60, "failures")
+        # At once, because the router soon knows that it is cut off, and lets nobody wait.
+        with paused(*cluster.nodes), concurrent.futures.ThreadPoolExecutor(30) as threads:
+            list(threads.map(get, range(30)))
+            failures = 'granary_router_requests_total{operation="get_record",outcome="unknown"} '
+            metrics = lambda: urllib.request.urlopen(f"{cluster.router.endpoint}/metrics", timeout=30).read().decode()
+            wait_until(lambda: sum(map(int, re.findall(rf"{failures}(\d+)", metrics()))) >= 15, 60, "failures")
         named = "the caller stopped waiting.* silent_nodes=1"
         wait_until(lambda: re.search(named, str(cluster.router.status()["problems"])), 30, "the cause", pause=0.5)
         with paused(cluster.router):

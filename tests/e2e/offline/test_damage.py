@@ -1,6 +1,8 @@
 """A flipped bit in a table gives an error that names the file, and never another result."""
 
+import datetime
 import json
+import os
 import random
 
 import duckdb
@@ -88,6 +90,33 @@ def test_a_changed_digit_in_a_commit_is_named(server):
     commit.write_text(commit.read_text().replace(f'numRecords\\":{ROWS}', f'numRecords\\":{ROWS + 1}'))
     done = server.start().run("sql", "SELECT count(*) FROM g")
     assert done.returncode and "is damaged" in done.stderr and commit.name in done.stderr, done
+
+
+def test_damage_gets_into_no_other_table_or_training_set(server, tmp_path):
+    path = large_file(server)
+    server.output("feature-group", "create", "copy", "--record-identifier=id", "--event-time=at", "--feature=n:Integral")
+    labels = {"id": ["1"], "cut": [datetime.datetime(2026, 3, 1, tzinfo=datetime.UTC)], "label": [0x0102030405060708]}
+    pq.write_table(pa.table(labels), tmp_path / "labels.parquet")
+    server.output("training-set", f"--spine-file={tmp_path / 'labels.parquet'}", "--cut-off=cut", "--with=g", "--name=set")
+    (stored,) = server.data_dir.rglob("labels/*.arrows")
+    flip(stored, stored.read_bytes().index(bytes(range(8, 0, -1))))
+    assert stored.name in server.run("training-set", "rebuild", "set").stderr
+    flip(path, path.stat().st_size // 2)
+    assert path.name in server.run("load", "copy", server.table, "--select=id, at, n").stderr
+
+
+def test_a_rewrite_does_not_hide_damage_in_an_imported_file(server):
+    path, number = server.table / "mine.parquet", 0x0102030405060708
+    pq.write_table(pa.table({"id": ["x"], "at": ["2026-01-01T00:00:00Z"], "n": [number]}), path, compression="none")
+    server.stop()
+    server.start("--set=compactor.external_files_scan_interval=200ms")
+    wait_until(lambda: server.granary("offline", "status", "g")["tables"][0]["imported_files"], 60, "the import")
+    with paused(server):
+        before = path.stat()
+        flip(path, path.read_bytes().index(bytes(range(8, 0, -1))))
+        os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+    assert "mine.parquet" in server.run("offline", "optimize", "g").stderr
+    assert damaged_files(server) == ["mine.parquet"]
 
 
 def test_all_files_are_private_also_those_that_were_not(server):

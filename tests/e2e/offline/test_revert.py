@@ -13,7 +13,7 @@ from secured import Cluster, definition, person
 def cluster(tmp_path_factory):
     with Cluster(tmp_path_factory.mktemp("revert")) as cluster:
         job = cluster.add_key("job")
-        cluster.start(cluster.authentication)
+        cluster.start(cluster.authentication).permit_all()
         cluster.good, cluster.bad = (cluster.router.client(identity) for identity in (cluster.admin, job))
         cluster.history = cluster.query.client(cluster.admin)
         yield cluster

@@ -149,7 +149,7 @@ def test_another_warehouse_takes_the_history_and_does_not_expose_the_old_files(l
     cluster.settings["object_store.url"] = lost.lake.parent.as_uri()
     restart(*cluster.of("compactor", "query"))
     cluster.query.wait()
-    # No policy exists yet, so Bob may do everything that is not for administrators.
+    cluster.permit_all()
     catalog_file = next(lost.lake.glob("_granary/catalog/*/*")).relative_to(lost.lake).as_posix()
     for key in (lost.file, catalog_file):
         assert refusal(bob.aws("s3").get_object, Bucket="old", Key=key) in (400, 403)

@@ -75,6 +75,7 @@ def test_each_router_serves_all_shards_across_a_broken_link(sides):
             assert get_all(reader) == {number}
         sql = f"SELECT count(*) AS n FROM g WHERE n = {number}"
         assert a.host.run(a.query.rows, "sql", sql, "--wait") == [{"n": len(KEYS)}]
+        assert "no leader" not in str(a.host.run(a.router.status)["problems"])
         assert all(side.host.run(side.router.ready) for side in sides)
     wait_until(lambda: "a node responds again" in a.router.log.read_text(), 60, "the return is logged")
 
@@ -89,6 +90,8 @@ def test_a_router_that_is_cut_off_sends_its_clients_away_and_status_advises_no_r
         with pytest.raises(Exception, match="no majority of the shard can be reached from here"):
             put_all(c)
         assert get_all(c, "--consistency=eventual") <= {before, before - 1}
+        for command in (["get", "g", "0", "--consistency=bounded:1ms"], ["feature-group", "tag", "g", "a=b"]):
+            assert "can be reached from here" in c.host.run(c.router.run, *command).stderr
         problems = str(c.host.run(c.router.status)["problems"])
         assert "cannot be reached from here" in problems
         assert "salvage" not in problems and "granary restore" not in problems

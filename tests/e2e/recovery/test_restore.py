@@ -235,13 +235,14 @@ def test_a_frozen_cluster_moves_to_other_shards_without_a_lost_write(story):
     old.wait_for_advice("a restore has replaced this cluster", "send the clients to the new cluster")
     old.change("unfreeze", code=IN_USE)
     assert old.get(PEOPLE, 1)["found"]
-    assert new.serve().get(PEOPLE, 1)["found"] and new.online.status("PutRecord", **person(PEOPLE)) == "UNAVAILABLE"
+    new.router.start()
+    assert new.connect().get(PEOPLE, 1)["found"] and new.online.status("PutRecord", **person(PEOPLE)) == "UNAVAILABLE"
     assert old.get(PEOPLE, 1)["found"]
     new.restore("--yes", "--shard-count=2")
     assert "a restore has replaced" in old.online.outcome("GetRecord", feature_group=PEOPLE, record_identifier="1")[1]
     kill(*old.processes)
-    story.site = new
-    new.wait_until_healthy()
+    new.router.stop()
+    story.site = new.serve()
     story.ledger.check(new)
 
 

@@ -73,6 +73,7 @@ class Site(secured.Cluster):
         seeds = [node.address for node in self.nodes]
         self.seeds_flag, self.lake_flag = f"--seeds={','.join(seeds)}", f"--object-store={lake.as_uri()}"
         self.settings |= {"cluster.seeds": seeds, "cluster.shards": shards, "object_store.url": lake.as_uri()}
+        self.settings["cluster.replicas"] = 3 if nodes >= 3 else 1
         self.settings |= self.authentication | {"compactor.flush_interval": "2s"} | settings
 
     def connect(self):

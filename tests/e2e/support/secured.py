@@ -39,6 +39,7 @@ TIME = "2024-01-01T00:00:00Z"
 SALARY = "7654321"
 PEER_NAME = "granary-cluster"
 REFLECTION = "grpc.reflection.v1.ServerReflection/ServerReflectionInfo"
+ALL_BUT_ADMINISTRATION = 'permit (principal, action, resource) unless { action in Action::"Administer" };'
 PEM = serialization.Encoding.PEM
 USAGES = (ExtendedKeyUsageOID.SERVER_AUTH, ExtendedKeyUsageOID.CLIENT_AUTH)
 # The descriptors of all methods in proto/, by `package.Service/Method`. The first cluster fills it.
@@ -380,6 +381,13 @@ class Cluster(servers.Cluster):
         replace(self.keys, f"{self.keys.read_text()}{' '.join(identity.key)} {principal} {roles}\n")
         self.wait_for_key(identity, is_known=True)
         return identity
+
+    def permit_all(self):
+        """Lets every caller do all that is not reserved for administrators, as soon as this returns."""
+        self.router.client(self.admin).call("PutPolicy", name="all", text=ALL_BUT_ADMINISTRATION)
+        for query in self.of("query"):
+            client = query.client(self.issuer.identity("anybody"))
+            wait_until(lambda: client.status("Sql", sql="SELECT 1") != "PERMISSION_DENIED", 30, "the policy has arrived")
 
     def remove_key(self, identity):
         lines = self.keys.read_text().splitlines(keepends=True)

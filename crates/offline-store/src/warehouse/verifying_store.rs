@@ -71,7 +71,8 @@ struct Fetched {
     bytes: Bytes,
 }
 
-fn damaged(path: &Path) -> Error {
+/// The error for a file whose bytes are not those that were written.
+pub(crate) fn damaged(path: &Path) -> Error {
     Error::Generic { store: "table", source: damage::sentence(path.as_ref()).into() }
 }
 

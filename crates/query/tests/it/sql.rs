@@ -478,7 +478,7 @@ async fn random_must_be_computed_once_for_each_row_where_it_is_written() {
         "SELECT v < 0 FROM one, t WHERE v < 2000 AND random() < 0.5".to_owned(),
         "SELECT v < 0 FROM one JOIN t ON x = v / 2000 AND random() < 0.5".to_owned(),
         "SELECT v < 0 FROM (SELECT unnest(range(2000)) AS v) WHERE random() < 0.5".to_owned(),
-        "SELECT k < 0 FROM t a WHERE v < 2000 AND EXISTS (SELECT 1 FROM t b WHERE b.v = a.v AND random() < 0.5)"
+        "SELECT k < 0 FROM t a WHERE EXISTS (SELECT 1 FROM (SELECT v FROM t WHERE v < 2000 AND random() < 0.5) b WHERE b.v = a.v)"
             .to_owned(),
     ] {
         let sql = format!("{numbers} SELECT count(*), count(*) FILTER (WHERE wrong) FROM ({rows}) AS r(wrong)");

@@ -112,12 +112,12 @@ impl ClusterState {
 
     fn replica_count_problem(&self, groups: &[Group]) -> Option<Problem> {
         let wanted = self.nodes.iter().map(|node| node.configured_replicas as usize).max()?;
-        let fewest = groups.iter().min_by_key(|group| group.members.len()).filter(|it| it.members.len() < wanted)?;
-        let what = format!(
-            "{} has {} of the {wanted} replicas that cluster.replicas asks for",
-            fewest.name(),
-            fewest.members.len()
-        );
+        let short = groups.iter().filter(|group| group.members.len() < wanted).count();
+        if short == 0 {
+            return None;
+        }
+        let all = groups.len();
+        let what = format!("{short} of {all} Raft groups have fewer than the {wanted} replicas of cluster.replicas");
         let usable = self.nodes.iter().filter(|node| !self.membership().draining_nodes.contains(&node.id)).count();
         let action = match usable < wanted {
             true => "add nodes, which get the missing replicas; or set cluster.replicas lower for all nodes",
@@ -432,7 +432,7 @@ impl ClusterState {
             let what = format!("{name} has no majority: {} of {all} replicas run", running.len());
             return Some(Problem::new(what, if self.has_lost_meta_group() { LOST_META_GROUP } else { LOST_SHARDS }));
         }
-        let has_leader = running.iter().copied().any(leads);
+        let has_leader = running.iter().any(|replica| leads(replica) || self.is_silent(replica.leader_node));
         (!has_leader).then(|| {
             Problem::new(
                 format!("{name} has no leader"),
@@ -483,6 +483,10 @@ fn node_problem(node: &NodeStatus) -> Option<Problem> {
         NodeReport::Failed(error) if error.kind == ErrorKind::Forbidden => Some(Problem::new(
             format!("node {id} refuses the request for its status: {error}"),
             "give all nodes the same keys and authorities",
+        )),
+        NodeReport::Failed(_) if node.is_silent => Some(Problem::new(
+            format!("node {id} does not respond at {address}"),
+            "it may serve for others: check the network from here, and then the node",
         )),
         NodeReport::Failed(_) => Some(Problem::new(
             format!("node {id} does not respond at {address}"),
@@ -610,7 +614,7 @@ mod tests {
     fn too_few_replicas_are_a_problem() {
         let mut state = healthy();
         state.catalog.shards[0].replicas.truncate(1);
-        assert_eq!(problems(&state), ["shard 1 has 1 of the 3 replicas that cluster.replicas asks for"]);
+        assert_eq!(problems(&state), ["1 of 2 Raft groups have fewer than the 3 replicas of cluster.replicas"]);
     }
 
     #[test]

@@ -206,8 +206,7 @@ keys! {
              shards at a time, and each at least every sixteenth time.",
         external_files_scan_interval: Duration = compactor().external_files_scan_interval =>
             "How often each feature group's directory is scanned for Parquet files that other programs wrote there, \
-             to import them into its table. Idle groups take turns: eight at a time, and each at least every \
-             twentieth time. 0s disables it.",
+             to import them into its table. In a bucket, an idle group is scanned every twentieth time. 0s disables it.",
         maintenance_interval: Duration = compactor().maintenance_interval =>
             "How often the compactor combines small files and applies retention; it vacuums every 36th time. Tables \
              with a directory per hour, as SageMaker's API creates them, are not combined. 0s disables all of it.",

@@ -27,6 +27,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// When no node has received so many reports in a row, a router sends its clients away, and then counts as cut off.
 const DISCONNECT_AFTER_REPORTS: u32 = 2;
+/// The same for the checks that have found no majority.
+const DISCONNECT_AFTER_CHECKS: u32 = 3;
 const CUT_OFF_AFTER_REPORTS: u32 = 5;
 /// The interval after a report that no node has received.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
@@ -147,7 +149,12 @@ impl Reporter {
         let reaches_few = async {
             let mut lacks = lacks_majority?;
             lacks.mark_unchanged();
-            while !lacks.changed().await.map(|()| *lacks.borrow()).ok()? {}
+            // Several times, so that a new connection has sent its request.
+            let mut times = 0;
+            while times < DISCONNECT_AFTER_CHECKS {
+                lacks.changed().await.ok()?;
+                times = if *lacks.borrow() { times + 1 } else { 0 };
+            }
             Some(())
         };
         tokio::select! {

@@ -20,8 +20,8 @@ use datafusion::optimizer::AnalyzerRule;
 use datafusion::prelude::ident;
 
 /// DataFusion would compute the call once for each row of one side, and no filter after the join can take its place.
-const VOLATILE_OUTER_JOIN: &str = "only the ON of an inner join can have a function such as random(): make its value a column \
-                                   of a subquery";
+const VOLATILE_JOIN: &str = "a function such as random() cannot be in the ON of an outer join, or in the WHERE of a correlated \
+                             subquery: make its value a column of a subquery";
 
 /// The analyzer rule.
 #[derive(Debug)]
@@ -31,13 +31,16 @@ impl AnalyzerRule for PinVolatileCalls {
     fn analyze(&self, plan: LogicalPlan, _: &ConfigOptions) -> Result<LogicalPlan> {
         let pin = |plan: LogicalPlan| match plan {
             LogicalPlan::Filter(filter) if filter.predicate.is_volatile() => {
+                if filter.predicate.contains_outer() || !filter.input.all_out_ref_exprs().is_empty() {
+                    return plan_err!("{VOLATILE_JOIN}");
+                }
                 let (stable, volatile) = split(filter.predicate);
                 let input = filtered(Arc::unwrap_or_clone(filter.input), stable)?;
                 filter_by_columns(input, volatile).map(Transformed::yes)
             }
             LogicalPlan::Join(mut join) if join.filter.as_ref().is_some_and(Expr::is_volatile) => {
                 if join.join_type != JoinType::Inner {
-                    return plan_err!("{VOLATILE_OUTER_JOIN}");
+                    return plan_err!("{VOLATILE_JOIN}");
                 }
                 let (stable, volatile) = split(join.filter.take().expect("the guard has seen it"));
                 join.filter = conjunction(stable);

@@ -130,10 +130,10 @@ impl Inner {
         labels: &SpooledRows,
         rows: u64,
     ) -> Result<SavedTrainingSet, Error> {
-        let set = self.with_creation_time(self.with_version_times(set).await?).await?;
-        let (store, unpinned) =
-            (self.warehouse.object_store(), SavedTrainingSet { rows, pinned: false, ..set.clone() });
-        labels.upload(&*store, &self.labels_path(&set)?).await?;
+        let mut set = self.with_creation_time(self.with_version_times(set).await?).await?;
+        let store = self.warehouse.object_store();
+        set.labels_crc32 = Some(labels.upload(&*store, &self.labels_path(&set)?).await?);
+        let unpinned = SavedTrainingSet { rows, pinned: false, ..set.clone() };
         let path = self.set_path(&set.name)?;
         match store.put_opts(&path, unpinned.encode_to_vec().into(), PutMode::Create.into()).await {
             Ok(_) => {}
@@ -331,7 +331,7 @@ impl Inner {
             let mut join = self.prepare_join("rebuild_training_set", &caller, options, cancellation).await?;
             join.statement = set.statement.clone();
             let (store, file) = (self.warehouse.object_store(), join.session.temporary_file()?);
-            let labels = SpooledRows::download(file, &*store, &self.labels_path(&set)?).await?;
+            let labels = SpooledRows::download(file, &*store, &self.labels_path(&set)?, set.labels_crc32).await?;
             self.join_received(join, &labels, response).await
         })
     }

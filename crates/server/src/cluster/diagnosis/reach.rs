@@ -17,10 +17,14 @@ impl ClusterState {
         })
     }
 
+    pub(super) fn is_silent(&self, id: u64) -> bool {
+        self.nodes.iter().any(|node| node.id == id && node.is_silent)
+    }
+
     /// Whether the running replicas are a majority together with those on silent nodes.
     pub(super) fn may_have_majority(&self, group: &Group) -> bool {
-        let is_silent = |id: u64| self.nodes.iter().any(|node| node.id == id && node.is_silent);
-        let possible = group.members.iter().filter(|node| self.replica(group, **node).is_some() || is_silent(**node));
+        let possible =
+            group.members.iter().filter(|node| self.replica(group, **node).is_some() || self.is_silent(**node));
         possible.count() >= group.majority()
     }
 }
