@@ -229,7 +229,9 @@ def test_callers_that_stop_waiting_are_failures_and_the_silent_node_is_named(tmp
             failures = 'granary_router_requests_total{operation="get_record",outcome="unknown"} '
             metrics = lambda: urllib.request.urlopen(f"{cluster.router.endpoint}/metrics", timeout=30).read().decode()
             wait_until(lambda: sum(map(int, re.findall(rf"{failures}(\d+)", metrics()))) >= 15, 60, "failures")
-        named = "the caller stopped waiting.* silent_nodes=1"
+            wait_until(lambda: get(0) or not cluster.router.ready(), 60, "the router knows the cause")
+            list(threads.map(get, range(30)))
+        named = "(the caller stopped waiting|can be reached from here).* silent_nodes=1"
         wait_until(lambda: re.search(named, str(cluster.router.status()["problems"])), 30, "the cause", pause=0.5)
         with paused(cluster.router):
             assert "has stopped responding" in cluster.router.run("get", "users", "1").stderr

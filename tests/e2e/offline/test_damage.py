@@ -107,7 +107,7 @@ def test_damage_gets_into_no_other_table_or_training_set(server, tmp_path):
 
 def test_a_rewrite_does_not_hide_damage_in_an_imported_file(server):
     path, number = server.table / "mine.parquet", 0x0102030405060708
-    pq.write_table(pa.table({"id": ["x"], "at": ["2026-01-01T00:00:00Z"], "n": [number]}), path, compression="none")
+    pq.write_table(pa.table({"id": ["x"], "at": [datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)], "n": [number]}), path, compression="none")
     server.stop()
     server.start("--set=compactor.external_files_scan_interval=200ms")
     wait_until(lambda: server.granary("offline", "status", "g")["tables"][0]["imported_files"], 60, "the import")
