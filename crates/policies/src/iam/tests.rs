@@ -170,7 +170,8 @@ fn a_long_list_of_resources_stays_within_the_depth_limit() {
     for (element, is_listed) in [("Resource", true), ("NotResource", false)] {
         let translation = translated(&json!({"Effect": "Allow", "Action": "sagemaker:GetRecord", element: arns}));
         let results = ["g0-a", "g199-a", "g200-a", "G0-a"].map(|it| allows(&translation, Action::GetRecord, it, &[]));
-        assert_eq!(results, [is_listed, is_listed, !is_listed, !is_listed]);
+        // A grant covers one letter case, and a restriction covers all.
+        assert_eq!(results, [is_listed, is_listed, !is_listed, false]);
     }
 }
 

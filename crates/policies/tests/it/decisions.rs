@@ -256,12 +256,15 @@ fn remembered_decisions_equal_those_of_cedar() {
             let read = caller.explain(Operation::of(Action::GetRecord), Resource::Group(&group))?;
             prop_assert_eq!(read.is_allowed, allows(Action::GetRecord, None));
             let readable = [0, 1, 2, 3].map(|ordinal| !read.hidden.contains(FeatureOrdinal(ordinal)));
-            let [salary, city] = ["salary", "city"].map(|feature| allows(Action::ReadFeature, Some(feature)));
-            prop_assert_eq!(readable, [true, true, salary, city]);
+            let reads = ["salary", "city"].map(|feature| allows(Action::ReadFeature, Some(feature)));
+            // A refused read has no answer from which to hide features.
+            prop_assert_eq!(readable, [true, true, reads[0] || !read.is_allowed, reads[1] || !read.is_allowed]);
             let protected = caller.protected_features(&group)?;
             let writable = [0, 1, 2, 3].map(|ordinal| protected.write_forbidden_by(FeatureOrdinal(ordinal)).is_none());
             let [salary, city] = ["salary", "city"].map(|feature| allows(Action::WriteFeature, Some(feature)));
             prop_assert_eq!(writable, [true, true, salary, city]);
+            let unprotected = [0, 1, 2, 3].map(|ordinal| !protected.ordinals().contains(&FeatureOrdinal(ordinal)));
+            prop_assert_eq!(unprotected, [true, true, reads[0] && salary, reads[1] && city]);
         }
     });
 }
