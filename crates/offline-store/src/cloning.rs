@@ -19,7 +19,8 @@ use object_store::prefix::PrefixStore;
 use self::objects::{Copier, clear};
 use crate::file_tags::import_stamp;
 use crate::layout::store_path;
-use crate::table::log::{LogFileKind, last_checkpoint, list_log};
+use crate::log_names::LogFileKind;
+use crate::table::log::{last_checkpoint, list_log};
 use crate::warehouse::PURGED_RECORDS;
 use crate::{Error, OfflineTable, Warehouse};
 

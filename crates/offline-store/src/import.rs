@@ -16,7 +16,7 @@ mod changed_events;
 mod check_file;
 mod check_pages;
 mod check_rows;
-pub(crate) mod fingerprint;
+mod fingerprint;
 mod past_imports;
 mod past_refusals;
 mod rejection;

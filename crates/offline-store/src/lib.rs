@@ -42,6 +42,7 @@ mod iceberg_columns;
 mod import;
 mod layout;
 mod load;
+mod log_names;
 mod markers;
 mod mentions;
 mod missing_statistics;

@@ -5,8 +5,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use deltalake_core::logstore::ObjectStoreRef;
-use futures::TryFutureExt;
 use futures::future::{BoxFuture, FutureExt, ready};
+use futures::{TryFutureExt, TryStreamExt};
 use object_store::path::Path;
 use object_store::{GetOptions, GetRange, ObjectMeta, ObjectStoreExt};
 use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
@@ -174,4 +174,13 @@ impl AsyncFileReader for FileReader {
     ) -> BoxFuture<'a, parquet::errors::Result<Arc<ParquetMetaData>>> {
         ready(Ok(self.footer.clone())).boxed()
     }
+}
+
+/// Reads a whole file.
+pub(crate) async fn content_crc32(store: &ObjectStoreRef, meta: &ObjectMeta) -> Result<u32, ReadError> {
+    let (mut parts, mut checksum) = (store.get(&meta.location).await?.into_stream(), crc32fast::Hasher::new());
+    while let Some(part) = parts.try_next().await? {
+        checksum.update(&part);
+    }
+    Ok(checksum.finalize())
 }

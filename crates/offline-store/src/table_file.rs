@@ -21,8 +21,7 @@ use object_store::path::Path;
 
 use crate::blocking::run_blocking;
 use crate::file_tags::{FileTags, import_ttl};
-use crate::import::fingerprint::content_crc32;
-use crate::parquet_reader::{ReadError, open_committed, read_columns};
+use crate::parquet_reader::{ReadError, content_crc32, open_committed, read_columns};
 use crate::schema::{
     API_INVOCATION_TIME, EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, OPERATION, WRITE_STAMP, WRITE_TIME,
     arrow_schema,

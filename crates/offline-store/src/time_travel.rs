@@ -15,8 +15,9 @@ use object_store::ObjectStoreExt;
 use object_store::path::Path;
 use serde::Deserialize;
 
+use crate::log_names::{LOG_DIRECTORY, LogFileKind};
 use crate::table::ancestors::Ancestry;
-use crate::table::log::{LOG_DIRECTORY, LogFileKind, list_log};
+use crate::table::log::list_log;
 use crate::{Error, OfflineTable};
 
 const COMMITS_IN_FLIGHT: usize = 16;

@@ -11,10 +11,9 @@ use object_store::{ObjectMeta, ObjectStoreExt};
 use serde::{Deserialize, Serialize};
 
 use crate::file_tags::FileTags;
-use crate::import::fingerprint::content_crc32;
-use crate::parquet_reader::ReadError;
+use crate::log_names::LOG_DIRECTORY;
+use crate::parquet_reader::{ReadError, content_crc32};
 use crate::seal::is_sealed;
-use crate::table::log::LOG_DIRECTORY;
 use crate::{DataFile, Error, OfflineTable, Warehouse};
 
 const DIRECTORY: &str = "verifications";

@@ -11,7 +11,7 @@ use futures::TryStreamExt;
 use object_store::ObjectMeta;
 
 use crate::layout::is_granary_file_path;
-use crate::table::log::LOG_DIRECTORY;
+use crate::log_names::LOG_DIRECTORY;
 use crate::{Error, Mentions, OfflineTable};
 
 /// Granary's notes below a table.

@@ -17,11 +17,10 @@ use parquet::file::metadata::ParquetMetaData;
 
 use super::check_pages::reserve_memory;
 use super::check_rows::{TimeLimits, check_int96_years, check_rows, example_event_time};
-use super::fingerprint::content_crc32;
 use super::rejection::Rejection;
 use super::scan::is_data_file;
 use crate::parquet_file::{base_version, is_written_by_granary, is_written_for};
-use crate::parquet_reader::read_footer;
+use crate::parquet_reader::{content_crc32, read_footer};
 use crate::schema::{API_INVOCATION_TIME, SEQUENCE, WRITE_TIME, arrow_schema};
 use crate::warehouse::import_memory::ImportMemory;
 

@@ -6,12 +6,11 @@
 
 use deltalake_core::kernel::LogicalFileView;
 use deltalake_core::logstore::ObjectStoreRef;
-use futures::TryStreamExt;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};
 
 use crate::file_tags::FileTags;
-use crate::parquet_reader::ReadError;
+use crate::parquet_reader::{ReadError, content_crc32};
 use crate::{Error, OfflineTable};
 
 /// Some stores list milliseconds, but give whole seconds for a single object. So the log's time may be this much later.
@@ -128,15 +127,6 @@ impl OfflineTable {
 /// Some stores put an ETag in quotes in a header, but not in a listing.
 pub(super) fn e_tag_crc32(meta: &ObjectMeta) -> Option<u32> {
     meta.e_tag.as_ref().map(|e_tag| crc32fast::hash(e_tag.trim_matches('"').as_bytes()))
-}
-
-/// Reads a whole file.
-pub(crate) async fn content_crc32(store: &ObjectStoreRef, meta: &ObjectMeta) -> Result<u32, ReadError> {
-    let (mut parts, mut checksum) = (store.get(&meta.location).await?.into_stream(), crc32fast::Hasher::new());
-    while let Some(part) = parts.try_next().await? {
-        checksum.update(&part);
-    }
-    Ok(checksum.finalize())
 }
 
 #[cfg(test)]

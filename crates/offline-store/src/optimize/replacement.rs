@@ -42,17 +42,23 @@ impl OfflineTable {
         let mut writer = FileWriter::new(self, self.warehouse.settings().optimize_memory_bytes);
         let copied = async {
             for file in &old {
-                let mut batches = match mixed.get(&file.path) {
-                    Some(origins) => self.read_mixed_rows(file, Arc::clone(origins)).await?,
-                    None => self.read_rows(file, &stamps).await?,
+                let copied = async {
+                    let mut batches = match mixed.get(&file.path) {
+                        Some(origins) => self.read_mixed_rows(file, Arc::clone(origins)).await?,
+                        None => self.read_rows(file, &stamps).await?,
+                    };
+                    while let Some(batch) = batches.try_next().await? {
+                        writer.write(filter(batch)?).await?;
+                    }
+                    Ok::<(), Error>(())
                 };
-                while let Some(batch) = batches.try_next().await? {
-                    writer.write(filter(batch)?).await?;
-                }
-                // Other content has not been checked, and must not get the import stamp of the old content.
+                let copied = copied.await;
+                // Other content has not been checked, and must not get the import stamp of the old content. It also
+                // fails the old checksum, but is no damage.
                 if let Some(content) = imported.get_mut(&file.location) {
                     content.check().await?;
                 }
+                copied?;
             }
             writer.flush().await
         };

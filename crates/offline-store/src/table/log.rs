@@ -14,10 +14,8 @@ use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStore, ObjectStoreExt};
 use serde::Deserialize;
 
-use crate::layout::name_of;
+use crate::log_names::{LOG_DIRECTORY, LogFileKind, parse_name};
 use crate::{Error, OfflineTable, Warehouse};
-
-pub(crate) const LOG_DIRECTORY: &str = "_delta_log";
 
 /// A commit, a checkpoint or another numbered file of the log, as it was listed.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -31,14 +29,6 @@ impl LogFile {
     pub(super) fn is_commit_of(&self, version: u64) -> bool {
         (self.version, self.kind) == (version, LogFileKind::Commit)
     }
-}
-
-/// In the order of the files' names.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum LogFileKind {
-    Checkpoint,
-    Commit,
-    Other,
 }
 
 /// The files that a reader needs to open a table: its last checkpoint, and all files after that.
@@ -199,22 +189,6 @@ pub(super) async fn first_gap(store: &dyn ObjectStore) -> Result<Option<u64>, Er
 fn log_file(meta: ObjectMeta) -> Option<LogFile> {
     let (version, kind) = parse_name(meta.location.as_ref().strip_prefix(LOG_DIRECTORY)?.strip_prefix('/')?)?;
     Some(LogFile { version, kind, meta })
-}
-
-/// What a file of any table's log is; `None` for other paths.
-pub(crate) fn log_file_kind(path: &Path) -> Option<LogFileKind> {
-    let (directory, name) = path.as_ref().rsplit_once('/')?;
-    Some(parse_name(name).filter(|_| name_of(directory) == LOG_DIRECTORY)?.1)
-}
-
-fn parse_name(name: &str) -> Option<(u64, LogFileKind)> {
-    let (version, extension) = name.split_once('.')?;
-    let kind = match extension {
-        "json" => LogFileKind::Commit,
-        _ if extension.starts_with("checkpoint.") => LogFileKind::Checkpoint,
-        _ => LogFileKind::Other,
-    };
-    Some((version.parse().ok()?, kind))
 }
 
 /// The version in `_last_checkpoint`; 0 if that file is missing or damaged, which readers ignore too.

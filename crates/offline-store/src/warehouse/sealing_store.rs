@@ -14,8 +14,8 @@ use object_store::{
     PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result, UploadPart,
 };
 
+use crate::log_names::{LogFileKind, log_file_kind};
 use crate::seal::{seal_commit, seal_parquet};
-use crate::table::log::{LogFileKind, log_file_kind};
 
 /// The store.
 #[derive(Debug, Clone)]

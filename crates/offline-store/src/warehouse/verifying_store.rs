@@ -19,8 +19,8 @@ use quick_cache::Weighter;
 use quick_cache::sync::Cache;
 
 use crate::layout::is_granary_file_name;
+use crate::log_names::{LogFileKind, log_file_kind};
 use crate::seal::{BLOCK, Damaged, END_LEN, Layout, Seal, verify_commit};
-use crate::table::log::{LogFileKind, log_file_kind};
 
 /// A longer read is made in parts of this size, a multiple of the block.
 const PART: u64 = 16 << 20;
