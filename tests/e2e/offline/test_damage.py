@@ -21,7 +21,9 @@ SUM = "SELECT sum(n) AS n, sum(length(id)) AS len, max(at) AS at FROM g"
 def server(tmp_path):
     """It has a group with a large file from a load, and a small one from a flush."""
     with running(tmp_path, compactor__scrub_interval="0s") as server:
-        server.output("feature-group", "create", "g", "--record-identifier=id", "--event-time=at", "--feature=n:Integral")
+        server.output(
+            "feature-group", "create", "g", "--record-identifier=id", "--event-time=at", "--feature=n:Integral"
+        )
         numbers = random.Random(1).sample(range(10**9), ROWS)
         rows = {"id": list(map(str, range(ROWS))), "at": ["2026-01-01T00:00:00Z"] * ROWS, "n": numbers}
         pq.write_table(pa.table(rows), tmp_path / "rows.parquet")
@@ -75,11 +77,16 @@ def test_a_scrub_reports_damage_until_its_loss_is_accepted(server):
     server.stop()
     flip(path, 100)
     server.start("--set=compactor.scrub_interval=200ms")
-    is_reported = lambda: "g: the table has damaged files: files=1" in str(server.status()["problems"])
+
+    def is_reported():
+        return "g: the table has damaged files: files=1" in str(server.status()["problems"])
+
     wait_until(is_reported, 60, "the scrub has found it")
     assert server.metric("granary_compactor_damaged_files") == 1
     assert server.granary("offline", "status", "g")["tables"][0]["damaged_files"] == 1
-    assert server.granary("offline", "accept-data-loss", "g", "--yes")["damaged_files"] == [str(path.relative_to(server.table))]
+    assert server.granary("offline", "accept-data-loss", "g", "--yes")["damaged_files"] == [
+        str(path.relative_to(server.table))
+    ]
     wait_until(lambda: not is_reported(), 60, "the problem has ended")
     assert server.rows("sql", "SELECT id FROM g") == [{"id": "new"}]
 
@@ -94,10 +101,14 @@ def test_a_changed_digit_in_a_commit_is_named(server):
 
 def test_damage_gets_into_no_other_table_or_training_set(server, tmp_path):
     path = large_file(server)
-    server.output("feature-group", "create", "copy", "--record-identifier=id", "--event-time=at", "--feature=n:Integral")
+    server.output(
+        "feature-group", "create", "copy", "--record-identifier=id", "--event-time=at", "--feature=n:Integral"
+    )
     labels = {"id": ["1"], "cut": [datetime.datetime(2026, 3, 1, tzinfo=datetime.UTC)], "label": [0x0102030405060708]}
     pq.write_table(pa.table(labels), tmp_path / "labels.parquet")
-    server.output("training-set", f"--spine-file={tmp_path / 'labels.parquet'}", "--cut-off=cut", "--with=g", "--name=set")
+    server.output(
+        "training-set", f"--spine-file={tmp_path / 'labels.parquet'}", "--cut-off=cut", "--with=g", "--name=set"
+    )
     (stored,) = server.data_dir.rglob("labels/*.arrows")
     flip(stored, stored.read_bytes().index(bytes(range(8, 0, -1))))
     assert stored.name in server.run("training-set", "rebuild", "set").stderr
@@ -107,7 +118,11 @@ def test_damage_gets_into_no_other_table_or_training_set(server, tmp_path):
 
 def test_a_rewrite_does_not_hide_damage_in_an_imported_file(server):
     path, number = server.table / "mine.parquet", 0x0102030405060708
-    pq.write_table(pa.table({"id": ["x"], "at": [datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)], "n": [number]}), path, compression="none")
+    pq.write_table(
+        pa.table({"id": ["x"], "at": [datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)], "n": [number]}),
+        path,
+        compression="none",
+    )
     server.stop()
     server.start("--set=compactor.external_files_scan_interval=200ms")
     wait_until(lambda: server.granary("offline", "status", "g")["tables"][0]["imported_files"], 60, "the import")

@@ -22,7 +22,9 @@ AZURITE_KEY = "Eby8vdM02xNOcqFlqUwJPLlmEtlCDXJ1OUzFT50uSRZ6IFsuFq2UVErCz4I6tq/K1
 def emulator(name, port, *arguments):
     program = shutil.which(name)
     assert program, f"no `{name}` in PATH: `.ci/cached emulators` installs it"
-    with subprocess.Popen([program, *map(str, arguments)], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as process:
+    with subprocess.Popen(
+        [program, *map(str, arguments)], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL
+    ) as process:
         try:
             wait_until(lambda: socket.socket().connect_ex(("127.0.0.1", port)) == 0, 60, f"{name} listens")
             yield
@@ -33,11 +35,24 @@ def emulator(name, port, *arguments):
 @contextlib.contextmanager
 def google(directory, port):
     (directory / "buckets" / BUCKET).mkdir(parents=True)
-    with emulator("fake-gcs-server", port, "-scheme=http", "-host=127.0.0.1", f"-port={port}", "-backend=memory",
-                  f"-public-host=127.0.0.1:{port}", f"-data={directory / 'buckets'}"):
+    with emulator(
+        "fake-gcs-server",
+        port,
+        "-scheme=http",
+        "-host=127.0.0.1",
+        f"-port={port}",
+        "-backend=memory",
+        f"-public-host=127.0.0.1:{port}",
+        f"-data={directory / 'buckets'}",
+    ):
         with GoogleXmlApi(port) as api:
-            account = {"gcs_base_url": f"http://127.0.0.1:{api.port}", "disable_oauth": True, "client_email": "",
-                       "private_key": "", "private_key_id": ""}
+            account = {
+                "gcs_base_url": f"http://127.0.0.1:{api.port}",
+                "disable_oauth": True,
+                "client_email": "",
+                "private_key": "",
+                "private_key_id": "",
+            }
             yield "gs", {"GOOGLE_SERVICE_ACCOUNT_KEY": json.dumps(account), "GOOGLE_ALLOW_HTTP": "true"}
 
 
@@ -45,12 +60,28 @@ def google(directory, port):
 def azure(directory, port):
     from azure.storage.blob import BlobServiceClient
 
-    with emulator("azurite-blob", port, "--blobHost=127.0.0.1", f"--blobPort={port}", "--inMemoryPersistence",
-                  "--disableTelemetry", "--skipApiVersionCheck"):
+    with emulator(
+        "azurite-blob",
+        port,
+        "--blobHost=127.0.0.1",
+        f"--blobPort={port}",
+        "--inMemoryPersistence",
+        "--disableTelemetry",
+        "--skipApiVersionCheck",
+    ):
         endpoint = f"http://127.0.0.1:{port}/devstoreaccount1"
-        BlobServiceClient(endpoint, {"account_name": "devstoreaccount1", "account_key": AZURITE_KEY}).create_container(BUCKET)
-        yield "az", {"AZURE_STORAGE_ENDPOINT": endpoint, "AZURE_STORAGE_ACCOUNT_NAME": "devstoreaccount1",
-                     "AZURE_STORAGE_ACCOUNT_KEY": AZURITE_KEY, "AZURE_ALLOW_HTTP": "true"}
+        BlobServiceClient(endpoint, {"account_name": "devstoreaccount1", "account_key": AZURITE_KEY}).create_container(
+            BUCKET
+        )
+        yield (
+            "az",
+            {
+                "AZURE_STORAGE_ENDPOINT": endpoint,
+                "AZURE_STORAGE_ACCOUNT_NAME": "devstoreaccount1",
+                "AZURE_STORAGE_ACCOUNT_KEY": AZURITE_KEY,
+                "AZURE_ALLOW_HTTP": "true",
+            },
+        )
 
 
 def create(server):
@@ -84,11 +115,19 @@ def test_a_load_uses_a_profile_and_outlasts_the_timeout_of_a_request(tmp_path):
         with SlowLink(store.port, bytes_per_second=1_000_000) as link, Server(tmp_path) as server:
             create(server)
             (tmp_path / "config").write_text(f"[profile lake]\nregion=eu-west-1\nendpoint_url=http://{link.address}\n")
-            (tmp_path / "credentials").write_text("[lake]\naws_access_key_id={}\naws_secret_access_key={}\n".format(*ADMIN))
+            (tmp_path / "credentials").write_text(
+                "[lake]\naws_access_key_id={}\naws_secret_access_key={}\n".format(*ADMIN)
+            )
             server.environment = {name: value for name, value in os.environ.items() if not name.startswith("AWS_")} | {
-                "AWS_PROFILE": "lake", "AWS_CONFIG_FILE": tmp_path / "config", "AWS_EC2_METADATA_DISABLED": "true",
-                "AWS_SHARED_CREDENTIALS_FILE": tmp_path / "credentials", "AWS_TIMEOUT": "1s"}
+                "AWS_PROFILE": "lake",
+                "AWS_CONFIG_FILE": tmp_path / "config",
+                "AWS_EC2_METADATA_DISABLED": "true",
+                "AWS_SHARED_CREDENTIALS_FILE": tmp_path / "credentials",
+                "AWS_TIMEOUT": "1s",
+            }
             server.output("load", "g", f"s3://{BUCKET}/rows.csv")
-            assert server.rows("sql", "SELECT count(*) AS n, sum(length(text)) AS len FROM g") == [{"n": 4_000, "len": 4_000_000}]
+            assert server.rows("sql", "SELECT count(*) AS n, sum(length(text)) AS len FROM g") == [
+                {"n": 4_000, "len": 4_000_000}
+            ]
     finally:
         store.kill()

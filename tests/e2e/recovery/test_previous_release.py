@@ -84,7 +84,10 @@ def test_the_keys_of_a_cluster_without_policies_keep_their_rights_by_a_policy(tm
 
         dev.program = binary()
         admin = dev.start().client(cluster.admin)
-        get = lambda key: dev.client(key).status("GetRecord", feature_group="people", record_identifier="1")
+
+        def get(key):
+            return dev.client(key).status("GetRecord", feature_group="people", record_identifier="1")
+
         assert get(old) == "OK"
         wait_until(lambda: "before-upgrade" in admin.granary("access", "list"), PATIENCE, "the policy is stored")
         assert [get(old), get(cluster.add_key("new"))] == ["OK", "PERMISSION_DENIED"]

@@ -1,4 +1,4 @@
-"""Adds to fake-gcs-server what it has only in its JSON API: puts with their conditions, and `start-after` in listings."""
+"""Adds to fake-gcs-server what only its JSON API has: puts with conditions, and `start-after` in listings."""
 
 import contextlib
 import http.client
@@ -43,7 +43,9 @@ class GoogleXmlApi(Serving, socketserver.TCPServer):
         def forward(self):
             status, headers, body = self.call(self.command, self.path)
             for after in urllib.parse.parse_qs(urllib.parse.urlsplit(self.path).query).get("start-after", []):
-                body = re.sub(rb"<Contents><Key>(.*?)</Key>.*?</Contents>", lambda it: it[0] * (it[1].decode() > after), body)
+                body = re.sub(
+                    rb"<Contents><Key>(.*?)</Key>.*?</Contents>", lambda it: it[0] * (it[1].decode() > after), body
+                )
             self.answer(status, headers, body)
 
         do_GET = do_HEAD = do_DELETE = forward
