@@ -64,7 +64,7 @@ LANES = [
     Lane("packages", 4, "", "deploy/package deploy/notices deploy/wheel/ deploy/helm/ python/pyproject.toml Cargo.lock "
          ".github/ .ci/packages"),
 ]
-PATHS_OF_ALL = "rust-toolchain.toml .ci/cached .ci/steps"
+PATHS_OF_ALL = "rust-toolchain.toml .python-version .ci/cached .ci/steps"
 PATHS_OF_E2E = "tests/e2e/support/ tests/e2e/conftest.py tests/e2e/pytest.ini tests/e2e/requirements.txt"
 # Where a lane has never passed, the commits of this time before the last one count as the change.
 CHANGE_SECONDS = 6 * 3600

@@ -29,7 +29,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:
-          python-version: "3.12"
+          python-version-file: .python-version
       - name: Install the toolchain of rust-toolchain.toml
         run: rustup toolchain install
       - run: deploy/package ${{ matrix.parts }}

@@ -12,7 +12,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, TypeVar, overload
+from typing import Any, Literal, TypeVar, Unpack, overload
 
 from . import control, records
 from .connection import BULK_TIMEOUT, DEFAULT_TIMEOUT, AsyncConnection, with_defaults
@@ -42,9 +42,6 @@ from .store import Store, read_of
 from .table import Table
 from .times import Moment
 from .views import are_pending
-
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
 
 Frame = TypeVar("Frame")
 

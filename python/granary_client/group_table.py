@@ -5,7 +5,7 @@ from __future__ import annotations
 import datetime as dt
 import warnings
 from collections.abc import Iterable, Sequence
-from typing import TYPE_CHECKING, Any, Literal, TypedDict, TypeVar, overload
+from typing import Any, Literal, TypedDict, TypeVar, Unpack, overload
 
 from . import control, erasure, history, jobs, offline
 from .changes import Subscription, subscribe_request
@@ -30,9 +30,6 @@ from .selection import (
 from .table import Table
 from .times import Moment
 from .wire.jobs import OptimizeRequest, VacuumRequest, VerifyTableRequest
-
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
 
 T = TypeVar("T")
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import TYPE_CHECKING, Any, TypedDict, TypeVar, overload
+from typing import TYPE_CHECKING, Any, TypedDict, TypeVar, Unpack, overload
 
 from . import control, joins, offline, result_files, saved_sets, skew
 from .connection import BULK_TIMEOUT, Call, Connection
@@ -37,7 +37,6 @@ from .wire.query import TrainingSetOptions
 
 if TYPE_CHECKING:
     import pyarrow
-    from typing_extensions import Unpack
 
 T = TypeVar("T")
 Frame = TypeVar("Frame")

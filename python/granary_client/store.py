@@ -7,7 +7,7 @@ import os
 from collections.abc import Iterable, Mapping, Sequence
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Literal, TypedDict, TypeVar, overload
+from typing import Any, Literal, Self, TypedDict, TypeVar, Unpack, overload
 
 from . import control, definitions, erasure, jobs, search, sources
 from .access import Access
@@ -44,10 +44,6 @@ from .wire import feature_store as wire
 from .times import Moment, to_micros
 from .views import Definitions, FeatureView, define
 
-if TYPE_CHECKING:
-    from typing_extensions import Unpack
-
-Self = TypeVar("Self", bound="Store")
 
 
 def read_of(
@@ -528,7 +524,7 @@ class Store(QueryCalls, DefinitionFileCalls):
         """Closes the connection. A later call opens it again."""
         self._connection.close()
 
-    def __enter__(self: Self) -> Self:
+    def __enter__(self) -> Self:
         return self
 
     def __exit__(

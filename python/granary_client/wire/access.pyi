@@ -30,7 +30,7 @@ class WhoAmIResponse(_message.Message):
     principal: str
     roles: _containers.RepeatedScalarFieldContainer[str]
     administrator: bool
-    def __init__(self, principal: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., administrator: bool = ...) -> None: ...
+    def __init__(self, principal: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., administrator: _Optional[bool] = ...) -> None: ...
 
 class AccessKeyDescription(_message.Message):
     __slots__ = ("id", "principal", "roles", "state", "expires_at_ms", "revoked_at_ms", "last_used_at_ms")
@@ -92,7 +92,7 @@ class PutPolicyRequest(_message.Message):
     text: str
     allow_unknown: bool
     dry_run: bool
-    def __init__(self, name: _Optional[str] = ..., text: _Optional[str] = ..., allow_unknown: bool = ..., dry_run: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., text: _Optional[str] = ..., allow_unknown: _Optional[bool] = ..., dry_run: _Optional[bool] = ...) -> None: ...
 
 class PutPolicyResponse(_message.Message):
     __slots__ = ("warnings",)
@@ -120,7 +120,7 @@ class GrantRequest(_message.Message):
     role: str
     feature_groups: _containers.RepeatedScalarFieldContainer[str]
     allow_unknown: bool
-    def __init__(self, grantee: _Optional[str] = ..., role: _Optional[str] = ..., feature_groups: _Optional[_Iterable[str]] = ..., allow_unknown: bool = ...) -> None: ...
+    def __init__(self, grantee: _Optional[str] = ..., role: _Optional[str] = ..., feature_groups: _Optional[_Iterable[str]] = ..., allow_unknown: _Optional[bool] = ...) -> None: ...
 
 class GrantResponse(_message.Message):
     __slots__ = ("policies",)
@@ -138,7 +138,7 @@ class ListPoliciesResponse(_message.Message):
     ENFORCED_FIELD_NUMBER: _ClassVar[int]
     policies: _containers.RepeatedCompositeFieldContainer[Policy]
     enforced: bool
-    def __init__(self, policies: _Optional[_Iterable[_Union[Policy, _Mapping]]] = ..., enforced: bool = ...) -> None: ...
+    def __init__(self, policies: _Optional[_Iterable[_Union[Policy, _Mapping]]] = ..., enforced: _Optional[bool] = ...) -> None: ...
 
 class ExplainRequest(_message.Message):
     __slots__ = ("principal", "roles", "action", "resource", "source_ip")
@@ -170,7 +170,7 @@ class ExplainResponse(_message.Message):
     roles: _containers.RepeatedScalarFieldContainer[str]
     hidden_features: _containers.RepeatedCompositeFieldContainer[HiddenFeature]
     unwritable_features: _containers.RepeatedCompositeFieldContainer[HiddenFeature]
-    def __init__(self, allowed: bool = ..., reason: _Optional[str] = ..., statement_id: _Optional[str] = ..., statement: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., hidden_features: _Optional[_Iterable[_Union[HiddenFeature, _Mapping]]] = ..., unwritable_features: _Optional[_Iterable[_Union[HiddenFeature, _Mapping]]] = ...) -> None: ...
+    def __init__(self, allowed: _Optional[bool] = ..., reason: _Optional[str] = ..., statement_id: _Optional[str] = ..., statement: _Optional[str] = ..., roles: _Optional[_Iterable[str]] = ..., hidden_features: _Optional[_Iterable[_Union[HiddenFeature, _Mapping]]] = ..., unwritable_features: _Optional[_Iterable[_Union[HiddenFeature, _Mapping]]] = ...) -> None: ...
 
 class HiddenFeature(_message.Message):
     __slots__ = ("name", "statement_id")

@@ -238,7 +238,7 @@ class OfflineConfig(_message.Message):
     data_catalog: DataCatalog
     table_format: str
     resolved_uri: str
-    def __init__(self, s3_uri: _Optional[str] = ..., granularity: _Optional[_Union[Granularity, str]] = ..., kms_key_id: _Optional[str] = ..., disable_glue_table_creation: bool = ..., data_catalog: _Optional[_Union[DataCatalog, _Mapping]] = ..., table_format: _Optional[str] = ..., resolved_uri: _Optional[str] = ...) -> None: ...
+    def __init__(self, s3_uri: _Optional[str] = ..., granularity: _Optional[_Union[Granularity, str]] = ..., kms_key_id: _Optional[str] = ..., disable_glue_table_creation: _Optional[bool] = ..., data_catalog: _Optional[_Union[DataCatalog, _Mapping]] = ..., table_format: _Optional[str] = ..., resolved_uri: _Optional[str] = ...) -> None: ...
 
 class Throughput(_message.Message):
     __slots__ = ("mode", "read_units", "write_units")
@@ -311,7 +311,7 @@ class FeatureGroup(_message.Message):
     declared_retention_seconds: int
     serving_log: ServingLog
     rejected_messages: RejectedMessages
-    def __init__(self, id: _Optional[int] = ..., name: _Optional[str] = ..., features: _Optional[_Iterable[_Union[Feature, _Mapping]]] = ..., record_identifier_feature: _Optional[str] = ..., event_time_feature: _Optional[str] = ..., online: _Optional[_Union[OnlineConfig, _Mapping]] = ..., offline: _Optional[_Union[OfflineConfig, _Mapping]] = ..., throughput: _Optional[_Union[Throughput, _Mapping]] = ..., role_arn: _Optional[str] = ..., description: _Optional[str] = ..., tags: _Optional[_Mapping[str, str]] = ..., created_at_ms: _Optional[int] = ..., updated_at_ms: _Optional[int] = ..., schema_version: _Optional[int] = ..., status: _Optional[_Union[FeatureGroupStatus, str]] = ..., expectations: _Optional[_Iterable[str]] = ..., expectations_set_at_ms: _Optional[int] = ..., key_features: _Optional[_Iterable[str]] = ..., uses_write_time: bool = ..., dropped_features: _Optional[_Iterable[_Union[DroppedFeature, _Mapping]]] = ..., view: _Optional[_Union[WindowView, _Mapping]] = ..., schedule: _Optional[_Union[ScheduledView, _Mapping]] = ..., view_version: _Optional[_Union[ViewVersion, _Mapping]] = ..., declared_retention_seconds: _Optional[int] = ..., serving_log: _Optional[_Union[ServingLog, _Mapping]] = ..., rejected_messages: _Optional[_Union[RejectedMessages, _Mapping]] = ...) -> None: ...
+    def __init__(self, id: _Optional[int] = ..., name: _Optional[str] = ..., features: _Optional[_Iterable[_Union[Feature, _Mapping]]] = ..., record_identifier_feature: _Optional[str] = ..., event_time_feature: _Optional[str] = ..., online: _Optional[_Union[OnlineConfig, _Mapping]] = ..., offline: _Optional[_Union[OfflineConfig, _Mapping]] = ..., throughput: _Optional[_Union[Throughput, _Mapping]] = ..., role_arn: _Optional[str] = ..., description: _Optional[str] = ..., tags: _Optional[_Mapping[str, str]] = ..., created_at_ms: _Optional[int] = ..., updated_at_ms: _Optional[int] = ..., schema_version: _Optional[int] = ..., status: _Optional[_Union[FeatureGroupStatus, str]] = ..., expectations: _Optional[_Iterable[str]] = ..., expectations_set_at_ms: _Optional[int] = ..., key_features: _Optional[_Iterable[str]] = ..., uses_write_time: _Optional[bool] = ..., dropped_features: _Optional[_Iterable[_Union[DroppedFeature, _Mapping]]] = ..., view: _Optional[_Union[WindowView, _Mapping]] = ..., schedule: _Optional[_Union[ScheduledView, _Mapping]] = ..., view_version: _Optional[_Union[ViewVersion, _Mapping]] = ..., declared_retention_seconds: _Optional[int] = ..., serving_log: _Optional[_Union[ServingLog, _Mapping]] = ..., rejected_messages: _Optional[_Union[RejectedMessages, _Mapping]] = ...) -> None: ...
 
 class RejectedMessages(_message.Message):
     __slots__ = ("source", "connection", "target")
@@ -415,7 +415,7 @@ class DroppedFeature(_message.Message):
     ordinal: int
     schema_version: int
     is_name_free: bool
-    def __init__(self, feature: _Optional[_Union[Feature, _Mapping]] = ..., ordinal: _Optional[int] = ..., schema_version: _Optional[int] = ..., is_name_free: bool = ...) -> None: ...
+    def __init__(self, feature: _Optional[_Union[Feature, _Mapping]] = ..., ordinal: _Optional[int] = ..., schema_version: _Optional[int] = ..., is_name_free: _Optional[bool] = ...) -> None: ...
 
 class CreateFeatureGroupRequest(_message.Message):
     __slots__ = ("name", "features", "record_identifier_feature", "event_time_feature", "online", "offline", "throughput", "role_arn", "description", "tags", "key_features", "uses_write_time")
@@ -450,7 +450,7 @@ class CreateFeatureGroupRequest(_message.Message):
     tags: _containers.ScalarMap[str, str]
     key_features: _containers.RepeatedScalarFieldContainer[str]
     uses_write_time: bool
-    def __init__(self, name: _Optional[str] = ..., features: _Optional[_Iterable[_Union[Feature, _Mapping]]] = ..., record_identifier_feature: _Optional[str] = ..., event_time_feature: _Optional[str] = ..., online: _Optional[_Union[OnlineConfig, _Mapping]] = ..., offline: _Optional[_Union[OfflineConfig, _Mapping]] = ..., throughput: _Optional[_Union[Throughput, _Mapping]] = ..., role_arn: _Optional[str] = ..., description: _Optional[str] = ..., tags: _Optional[_Mapping[str, str]] = ..., key_features: _Optional[_Iterable[str]] = ..., uses_write_time: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., features: _Optional[_Iterable[_Union[Feature, _Mapping]]] = ..., record_identifier_feature: _Optional[str] = ..., event_time_feature: _Optional[str] = ..., online: _Optional[_Union[OnlineConfig, _Mapping]] = ..., offline: _Optional[_Union[OfflineConfig, _Mapping]] = ..., throughput: _Optional[_Union[Throughput, _Mapping]] = ..., role_arn: _Optional[str] = ..., description: _Optional[str] = ..., tags: _Optional[_Mapping[str, str]] = ..., key_features: _Optional[_Iterable[str]] = ..., uses_write_time: _Optional[bool] = ...) -> None: ...
 
 class DescribeFeatureGroupRequest(_message.Message):
     __slots__ = ("name",)
@@ -600,7 +600,7 @@ class SearchExpression(_message.Message):
     nested_filters: _containers.RepeatedCompositeFieldContainer[NestedSearchFilter]
     expressions: _containers.RepeatedCompositeFieldContainer[SearchExpression]
     any: bool
-    def __init__(self, filters: _Optional[_Iterable[_Union[SearchFilter, _Mapping]]] = ..., nested_filters: _Optional[_Iterable[_Union[NestedSearchFilter, _Mapping]]] = ..., expressions: _Optional[_Iterable[_Union[SearchExpression, _Mapping]]] = ..., any: bool = ...) -> None: ...
+    def __init__(self, filters: _Optional[_Iterable[_Union[SearchFilter, _Mapping]]] = ..., nested_filters: _Optional[_Iterable[_Union[NestedSearchFilter, _Mapping]]] = ..., expressions: _Optional[_Iterable[_Union[SearchExpression, _Mapping]]] = ..., any: _Optional[bool] = ...) -> None: ...
 
 class SearchRequest(_message.Message):
     __slots__ = ("resource", "expression", "sort_by", "ascending", "limit", "page_token")
@@ -616,7 +616,7 @@ class SearchRequest(_message.Message):
     ascending: bool
     limit: int
     page_token: str
-    def __init__(self, resource: _Optional[_Union[SearchResource, str]] = ..., expression: _Optional[_Union[SearchExpression, _Mapping]] = ..., sort_by: _Optional[str] = ..., ascending: bool = ..., limit: _Optional[int] = ..., page_token: _Optional[str] = ...) -> None: ...
+    def __init__(self, resource: _Optional[_Union[SearchResource, str]] = ..., expression: _Optional[_Union[SearchExpression, _Mapping]] = ..., sort_by: _Optional[str] = ..., ascending: _Optional[bool] = ..., limit: _Optional[int] = ..., page_token: _Optional[str] = ...) -> None: ...
 
 class SearchHit(_message.Message):
     __slots__ = ("feature_group", "feature")
@@ -789,7 +789,7 @@ class WaitForViewsResponse(_message.Message):
     __slots__ = ("views_pending",)
     VIEWS_PENDING_FIELD_NUMBER: _ClassVar[int]
     views_pending: bool
-    def __init__(self, views_pending: bool = ...) -> None: ...
+    def __init__(self, views_pending: _Optional[bool] = ...) -> None: ...
 
 class CreateFeatureServiceRequest(_message.Message):
     __slots__ = ("name", "selections", "description")
@@ -867,7 +867,7 @@ class Value(_message.Message):
     timestamp_us: int
     binary: bytes
     floats: bytes
-    def __init__(self, text: _Optional[str] = ..., integral: _Optional[int] = ..., fractional: _Optional[float] = ..., list: _Optional[_Union[TextList, _Mapping]] = ..., boolean: bool = ..., timestamp_us: _Optional[int] = ..., binary: _Optional[bytes] = ..., floats: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, text: _Optional[str] = ..., integral: _Optional[int] = ..., fractional: _Optional[float] = ..., list: _Optional[_Union[TextList, _Mapping]] = ..., boolean: _Optional[bool] = ..., timestamp_us: _Optional[int] = ..., binary: _Optional[bytes] = ..., floats: _Optional[bytes] = ...) -> None: ...
 
 class TextList(_message.Message):
     __slots__ = ("texts",)
@@ -925,7 +925,7 @@ class WriteResponse(_message.Message):
     raft_index: int
     became_online: bool
     newer_event_time: str
-    def __init__(self, session: _Optional[bytes] = ..., shard: _Optional[int] = ..., raft_index: _Optional[int] = ..., became_online: bool = ..., newer_event_time: _Optional[str] = ...) -> None: ...
+    def __init__(self, session: _Optional[bytes] = ..., shard: _Optional[int] = ..., raft_index: _Optional[int] = ..., became_online: _Optional[bool] = ..., newer_event_time: _Optional[str] = ...) -> None: ...
 
 class Consistency(_message.Message):
     __slots__ = ("level", "sessions", "max_staleness_ms")
@@ -957,7 +957,7 @@ class GetRecordResponse(_message.Message):
     found: bool
     record: _containers.RepeatedCompositeFieldContainer[FeatureValue]
     expires_at: str
-    def __init__(self, found: bool = ..., record: _Optional[_Iterable[_Union[FeatureValue, _Mapping]]] = ..., expires_at: _Optional[str] = ...) -> None: ...
+    def __init__(self, found: _Optional[bool] = ..., record: _Optional[_Iterable[_Union[FeatureValue, _Mapping]]] = ..., expires_at: _Optional[str] = ...) -> None: ...
 
 class RecordKeys(_message.Message):
     __slots__ = ("feature_group", "record_identifiers", "feature_names")
@@ -1325,7 +1325,7 @@ class ListRecordsRequest(_message.Message):
     limit: int
     page_token: bytes
     include_soft_deleted: bool
-    def __init__(self, feature_group: _Optional[str] = ..., limit: _Optional[int] = ..., page_token: _Optional[bytes] = ..., include_soft_deleted: bool = ...) -> None: ...
+    def __init__(self, feature_group: _Optional[str] = ..., limit: _Optional[int] = ..., page_token: _Optional[bytes] = ..., include_soft_deleted: _Optional[bool] = ...) -> None: ...
 
 class ListRecordsResponse(_message.Message):
     __slots__ = ("record_identifiers", "next_page_token")
@@ -1371,7 +1371,7 @@ class ViewVersion(_message.Message):
     number: int
     is_ready: bool
     is_current: bool
-    def __init__(self, number: _Optional[int] = ..., is_ready: bool = ..., is_current: bool = ...) -> None: ...
+    def __init__(self, number: _Optional[int] = ..., is_ready: _Optional[bool] = ..., is_current: _Optional[bool] = ...) -> None: ...
 
 class ScheduledView(_message.Message):
     __slots__ = ("sql", "query", "period_seconds", "delay_seconds", "since_s", "inputs", "created_by")
@@ -1401,7 +1401,7 @@ class ViewInput(_message.Message):
     feature_group: str
     features: _containers.RepeatedScalarFieldContainer[int]
     is_direct: bool
-    def __init__(self, feature_group_id: _Optional[int] = ..., feature_group: _Optional[str] = ..., features: _Optional[_Iterable[int]] = ..., is_direct: bool = ...) -> None: ...
+    def __init__(self, feature_group_id: _Optional[int] = ..., feature_group: _Optional[str] = ..., features: _Optional[_Iterable[int]] = ..., is_direct: _Optional[bool] = ...) -> None: ...
 
 class DefinitionFile(_message.Message):
     __slots__ = ("path", "sql")
@@ -1419,7 +1419,7 @@ class DefinitionsRequest(_message.Message):
     files: _containers.RepeatedCompositeFieldContainer[DefinitionFile]
     prune: bool
     plan_id: str
-    def __init__(self, files: _Optional[_Iterable[_Union[DefinitionFile, _Mapping]]] = ..., prune: bool = ..., plan_id: _Optional[str] = ...) -> None: ...
+    def __init__(self, files: _Optional[_Iterable[_Union[DefinitionFile, _Mapping]]] = ..., prune: _Optional[bool] = ..., plan_id: _Optional[str] = ...) -> None: ...
 
 class DefinitionPlan(_message.Message):
     __slots__ = ("id", "changes", "differs")
@@ -1429,7 +1429,7 @@ class DefinitionPlan(_message.Message):
     id: str
     changes: _containers.RepeatedCompositeFieldContainer[DefinitionChange]
     differs: bool
-    def __init__(self, id: _Optional[str] = ..., changes: _Optional[_Iterable[_Union[DefinitionChange, _Mapping]]] = ..., differs: bool = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., changes: _Optional[_Iterable[_Union[DefinitionChange, _Mapping]]] = ..., differs: _Optional[bool] = ...) -> None: ...
 
 class DefinitionChange(_message.Message):
     __slots__ = ("action", "kind", "name", "version", "details", "backfill", "affected_services", "place")

@@ -106,7 +106,7 @@ class Job(_message.Message):
     vacuum: VacuumResponse
     runs: RunsResponse
     verify: VerifyTableResponse
-    def __init__(self, id: _Optional[str] = ..., kind: _Optional[_Union[JobKind, str]] = ..., feature_group: _Optional[str] = ..., state: _Optional[_Union[JobState, str]] = ..., created_by: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., updated_at_ms: _Optional[int] = ..., attempts: _Optional[int] = ..., is_cancellable: bool = ..., progress: _Optional[_Union[JobProgress, _Mapping]] = ..., error: _Optional[_Union[JobError, _Mapping]] = ..., load: _Optional[_Union[LoadResponse, _Mapping]] = ..., purge: _Optional[_Union[PurgeReceipt, _Mapping]] = ..., drop: _Optional[_Union[DropFeatureGroupResponse, _Mapping]] = ..., revert: _Optional[_Union[RevertResponse, _Mapping]] = ..., optimize: _Optional[_Union[OptimizeResponse, _Mapping]] = ..., vacuum: _Optional[_Union[VacuumResponse, _Mapping]] = ..., runs: _Optional[_Union[RunsResponse, _Mapping]] = ..., verify: _Optional[_Union[VerifyTableResponse, _Mapping]] = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., kind: _Optional[_Union[JobKind, str]] = ..., feature_group: _Optional[str] = ..., state: _Optional[_Union[JobState, str]] = ..., created_by: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., updated_at_ms: _Optional[int] = ..., attempts: _Optional[int] = ..., is_cancellable: _Optional[bool] = ..., progress: _Optional[_Union[JobProgress, _Mapping]] = ..., error: _Optional[_Union[JobError, _Mapping]] = ..., load: _Optional[_Union[LoadResponse, _Mapping]] = ..., purge: _Optional[_Union[PurgeReceipt, _Mapping]] = ..., drop: _Optional[_Union[DropFeatureGroupResponse, _Mapping]] = ..., revert: _Optional[_Union[RevertResponse, _Mapping]] = ..., optimize: _Optional[_Union[OptimizeResponse, _Mapping]] = ..., vacuum: _Optional[_Union[VacuumResponse, _Mapping]] = ..., runs: _Optional[_Union[RunsResponse, _Mapping]] = ..., verify: _Optional[_Union[VerifyTableResponse, _Mapping]] = ...) -> None: ...
 
 class JobProgress(_message.Message):
     __slots__ = ("step", "done", "total", "unit")
@@ -144,7 +144,7 @@ class ListJobsRequest(_message.Message):
     feature_group: str
     only_running: bool
     limit: int
-    def __init__(self, feature_group: _Optional[str] = ..., only_running: bool = ..., limit: _Optional[int] = ...) -> None: ...
+    def __init__(self, feature_group: _Optional[str] = ..., only_running: _Optional[bool] = ..., limit: _Optional[int] = ...) -> None: ...
 
 class ListJobsResponse(_message.Message):
     __slots__ = ("jobs",)
@@ -164,7 +164,7 @@ class OptimizeRequest(_message.Message):
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
     feature_group: str
     dry_run: bool
-    def __init__(self, feature_group: _Optional[str] = ..., dry_run: bool = ...) -> None: ...
+    def __init__(self, feature_group: _Optional[str] = ..., dry_run: _Optional[bool] = ...) -> None: ...
 
 class OptimizeResponse(_message.Message):
     __slots__ = ("dry_run", "files", "bytes", "removed_files", "added_files", "freed_names")
@@ -180,7 +180,7 @@ class OptimizeResponse(_message.Message):
     removed_files: int
     added_files: int
     freed_names: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, dry_run: bool = ..., files: _Optional[int] = ..., bytes: _Optional[int] = ..., removed_files: _Optional[int] = ..., added_files: _Optional[int] = ..., freed_names: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, dry_run: _Optional[bool] = ..., files: _Optional[int] = ..., bytes: _Optional[int] = ..., removed_files: _Optional[int] = ..., added_files: _Optional[int] = ..., freed_names: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class VacuumRequest(_message.Message):
     __slots__ = ("feature_group", "grace_ms", "dry_run")
@@ -190,7 +190,7 @@ class VacuumRequest(_message.Message):
     feature_group: str
     grace_ms: int
     dry_run: bool
-    def __init__(self, feature_group: _Optional[str] = ..., grace_ms: _Optional[int] = ..., dry_run: bool = ...) -> None: ...
+    def __init__(self, feature_group: _Optional[str] = ..., grace_ms: _Optional[int] = ..., dry_run: _Optional[bool] = ...) -> None: ...
 
 class VacuumResponse(_message.Message):
     __slots__ = ("dry_run", "files", "bytes", "recent_files", "pinned_files")
@@ -204,7 +204,7 @@ class VacuumResponse(_message.Message):
     bytes: int
     recent_files: int
     pinned_files: int
-    def __init__(self, dry_run: bool = ..., files: _Optional[int] = ..., bytes: _Optional[int] = ..., recent_files: _Optional[int] = ..., pinned_files: _Optional[int] = ...) -> None: ...
+    def __init__(self, dry_run: _Optional[bool] = ..., files: _Optional[int] = ..., bytes: _Optional[int] = ..., recent_files: _Optional[int] = ..., pinned_files: _Optional[int] = ...) -> None: ...
 
 class VerifyTableRequest(_message.Message):
     __slots__ = ("feature_group",)
@@ -238,7 +238,7 @@ class LoadRequest(_message.Message):
     commit: bool
     file: int
     text: bytes
-    def __init__(self, options: _Optional[_Union[LoadOptions, _Mapping]] = ..., ipc: _Optional[bytes] = ..., commit: bool = ..., file: _Optional[int] = ..., text: _Optional[bytes] = ...) -> None: ...
+    def __init__(self, options: _Optional[_Union[LoadOptions, _Mapping]] = ..., ipc: _Optional[bytes] = ..., commit: _Optional[bool] = ..., file: _Optional[int] = ..., text: _Optional[bytes] = ...) -> None: ...
 
 class LoadOptions(_message.Message):
     __slots__ = ("feature_group", "load_id", "online", "files", "again", "time_zone", "csv_escape", "csv_null", "select", "filter", "merged_features", "records_per_second")
@@ -266,7 +266,7 @@ class LoadOptions(_message.Message):
     filter: str
     merged_features: _containers.RepeatedScalarFieldContainer[str]
     records_per_second: int
-    def __init__(self, feature_group: _Optional[str] = ..., load_id: _Optional[str] = ..., online: bool = ..., files: _Optional[_Iterable[_Union[LoadFile, _Mapping]]] = ..., again: bool = ..., time_zone: _Optional[str] = ..., csv_escape: _Optional[_Union[CsvEscape, str]] = ..., csv_null: _Optional[str] = ..., select: _Optional[str] = ..., filter: _Optional[str] = ..., merged_features: _Optional[_Iterable[str]] = ..., records_per_second: _Optional[int] = ...) -> None: ...
+    def __init__(self, feature_group: _Optional[str] = ..., load_id: _Optional[str] = ..., online: _Optional[bool] = ..., files: _Optional[_Iterable[_Union[LoadFile, _Mapping]]] = ..., again: _Optional[bool] = ..., time_zone: _Optional[str] = ..., csv_escape: _Optional[_Union[CsvEscape, str]] = ..., csv_null: _Optional[str] = ..., select: _Optional[str] = ..., filter: _Optional[str] = ..., merged_features: _Optional[_Iterable[str]] = ..., records_per_second: _Optional[int] = ...) -> None: ...
 
 class LoadFile(_message.Message):
     __slots__ = ("path", "directory", "sha256", "modified_at_ms")
@@ -298,7 +298,7 @@ class LoadResponse(_message.Message):
     first_invalid_rows: _containers.RepeatedCompositeFieldContainer[InvalidRow]
     known_files: _containers.RepeatedCompositeFieldContainer[KnownFile]
     missing_features: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, already_loaded: bool = ..., rows: _Optional[int] = ..., files: _Optional[int] = ..., online_records: _Optional[int] = ..., invalid_rows: _Optional[int] = ..., first_invalid_rows: _Optional[_Iterable[_Union[InvalidRow, _Mapping]]] = ..., known_files: _Optional[_Iterable[_Union[KnownFile, _Mapping]]] = ..., missing_features: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, already_loaded: _Optional[bool] = ..., rows: _Optional[int] = ..., files: _Optional[int] = ..., online_records: _Optional[int] = ..., invalid_rows: _Optional[int] = ..., first_invalid_rows: _Optional[_Iterable[_Union[InvalidRow, _Mapping]]] = ..., known_files: _Optional[_Iterable[_Union[KnownFile, _Mapping]]] = ..., missing_features: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class InvalidRow(_message.Message):
     __slots__ = ("row", "reason", "file", "path")
@@ -334,7 +334,7 @@ class PurgeRequest(_message.Message):
     feature_group: str
     records: _containers.RepeatedScalarFieldContainer[str]
     backups: bool
-    def __init__(self, feature_group: _Optional[str] = ..., records: _Optional[_Iterable[str]] = ..., backups: bool = ...) -> None: ...
+    def __init__(self, feature_group: _Optional[str] = ..., records: _Optional[_Iterable[str]] = ..., backups: _Optional[bool] = ...) -> None: ...
 
 class PurgeReceipt(_message.Message):
     __slots__ = ("feature_group", "record_hashes", "nodes", "erased_rows", "rewritten_files", "deleted_files", "oldest_version", "lost_pins", "completed_at_ms", "not_reached", "deleted_feature_group_ids", "erased_queries", "in_backup_until_ms")
@@ -374,7 +374,7 @@ class DropFeatureGroupRequest(_message.Message):
     feature_group: str
     id: int
     backups: bool
-    def __init__(self, feature_group: _Optional[str] = ..., id: _Optional[int] = ..., backups: bool = ...) -> None: ...
+    def __init__(self, feature_group: _Optional[str] = ..., id: _Optional[int] = ..., backups: _Optional[bool] = ...) -> None: ...
 
 class DropFeatureGroupResponse(_message.Message):
     __slots__ = ("dropped", "deleted_files", "in_backup_until_ms", "not_reached")
@@ -410,7 +410,7 @@ class BackupStatus(_message.Message):
     log_bytes: int
     verified_at_ms: int
     problems: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, location: _Optional[str] = ..., is_enabled: bool = ..., restorable: _Optional[_Iterable[_Union[BackupPeriod, _Mapping]]] = ..., gaps: _Optional[_Iterable[_Union[BackupPeriod, _Mapping]]] = ..., base_bytes: _Optional[int] = ..., log_bytes: _Optional[int] = ..., verified_at_ms: _Optional[int] = ..., problems: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, location: _Optional[str] = ..., is_enabled: _Optional[bool] = ..., restorable: _Optional[_Iterable[_Union[BackupPeriod, _Mapping]]] = ..., gaps: _Optional[_Iterable[_Union[BackupPeriod, _Mapping]]] = ..., base_bytes: _Optional[int] = ..., log_bytes: _Optional[int] = ..., verified_at_ms: _Optional[int] = ..., problems: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class BackupPeriod(_message.Message):
     __slots__ = ("from_ms", "until_ms")
@@ -428,7 +428,7 @@ class SetRetentionRequest(_message.Message):
     feature_group: str
     retention_seconds: int
     history_reloaded: bool
-    def __init__(self, feature_group: _Optional[str] = ..., retention_seconds: _Optional[int] = ..., history_reloaded: bool = ...) -> None: ...
+    def __init__(self, feature_group: _Optional[str] = ..., retention_seconds: _Optional[int] = ..., history_reloaded: _Optional[bool] = ...) -> None: ...
 
 class SetRetentionResponse(_message.Message):
     __slots__ = ("removed_until_us",)
@@ -442,7 +442,7 @@ class AcceptDataLossRequest(_message.Message):
     DRY_RUN_FIELD_NUMBER: _ClassVar[int]
     feature_group: str
     dry_run: bool
-    def __init__(self, feature_group: _Optional[str] = ..., dry_run: bool = ...) -> None: ...
+    def __init__(self, feature_group: _Optional[str] = ..., dry_run: _Optional[bool] = ...) -> None: ...
 
 class AcceptDataLossResponse(_message.Message):
     __slots__ = ("accepted", "lost", "has_lost_loads", "has_replaced_commits", "has_waiting_files", "damaged_files")
@@ -458,7 +458,7 @@ class AcceptDataLossResponse(_message.Message):
     has_replaced_commits: bool
     has_waiting_files: bool
     damaged_files: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, accepted: bool = ..., lost: _Optional[_Iterable[_Union[LostEvents, _Mapping]]] = ..., has_lost_loads: bool = ..., has_replaced_commits: bool = ..., has_waiting_files: bool = ..., damaged_files: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, accepted: _Optional[bool] = ..., lost: _Optional[_Iterable[_Union[LostEvents, _Mapping]]] = ..., has_lost_loads: _Optional[bool] = ..., has_replaced_commits: _Optional[bool] = ..., has_waiting_files: _Optional[bool] = ..., damaged_files: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class LostEvents(_message.Message):
     __slots__ = ("stream", "after", "until")
@@ -484,7 +484,7 @@ class RevertRequest(_message.Message):
     principal: str
     apply: bool
     with_updates: bool
-    def __init__(self, feature_group: _Optional[str] = ..., written_from_us: _Optional[int] = ..., written_until_us: _Optional[int] = ..., principal: _Optional[str] = ..., apply: bool = ..., with_updates: bool = ...) -> None: ...
+    def __init__(self, feature_group: _Optional[str] = ..., written_from_us: _Optional[int] = ..., written_until_us: _Optional[int] = ..., principal: _Optional[str] = ..., apply: _Optional[bool] = ..., with_updates: _Optional[bool] = ...) -> None: ...
 
 class RevertResponse(_message.Message):
     __slots__ = ("events", "records", "puts", "deletes", "corrected_events", "reverted_events", "online_records", "dependent_updates", "unrestored_records", "online_only_records", "examples", "unrestored_examples", "records_beyond_retention", "examples_beyond_retention", "may_miss_removed_events", "applied", "with_updates", "written_from_us", "written_until_us", "principal")
@@ -528,7 +528,7 @@ class RevertResponse(_message.Message):
     written_from_us: int
     written_until_us: int
     principal: str
-    def __init__(self, events: _Optional[int] = ..., records: _Optional[int] = ..., puts: _Optional[int] = ..., deletes: _Optional[int] = ..., corrected_events: _Optional[int] = ..., reverted_events: _Optional[int] = ..., online_records: _Optional[int] = ..., dependent_updates: _Optional[int] = ..., unrestored_records: _Optional[int] = ..., online_only_records: _Optional[int] = ..., examples: _Optional[_Iterable[_Union[RevertChange, _Mapping]]] = ..., unrestored_examples: _Optional[_Iterable[str]] = ..., records_beyond_retention: _Optional[int] = ..., examples_beyond_retention: _Optional[_Iterable[str]] = ..., may_miss_removed_events: bool = ..., applied: bool = ..., with_updates: bool = ..., written_from_us: _Optional[int] = ..., written_until_us: _Optional[int] = ..., principal: _Optional[str] = ...) -> None: ...
+    def __init__(self, events: _Optional[int] = ..., records: _Optional[int] = ..., puts: _Optional[int] = ..., deletes: _Optional[int] = ..., corrected_events: _Optional[int] = ..., reverted_events: _Optional[int] = ..., online_records: _Optional[int] = ..., dependent_updates: _Optional[int] = ..., unrestored_records: _Optional[int] = ..., online_only_records: _Optional[int] = ..., examples: _Optional[_Iterable[_Union[RevertChange, _Mapping]]] = ..., unrestored_examples: _Optional[_Iterable[str]] = ..., records_beyond_retention: _Optional[int] = ..., examples_beyond_retention: _Optional[_Iterable[str]] = ..., may_miss_removed_events: _Optional[bool] = ..., applied: _Optional[bool] = ..., with_updates: _Optional[bool] = ..., written_from_us: _Optional[int] = ..., written_until_us: _Optional[int] = ..., principal: _Optional[str] = ...) -> None: ...
 
 class RevertChange(_message.Message):
     __slots__ = ("record", "event_time", "values", "deletes")
@@ -540,7 +540,7 @@ class RevertChange(_message.Message):
     event_time: str
     values: _containers.RepeatedCompositeFieldContainer[ValueChange]
     deletes: bool
-    def __init__(self, record: _Optional[str] = ..., event_time: _Optional[str] = ..., values: _Optional[_Iterable[_Union[ValueChange, _Mapping]]] = ..., deletes: bool = ...) -> None: ...
+    def __init__(self, record: _Optional[str] = ..., event_time: _Optional[str] = ..., values: _Optional[_Iterable[_Union[ValueChange, _Mapping]]] = ..., deletes: _Optional[bool] = ...) -> None: ...
 
 class ValueChange(_message.Message):
     __slots__ = ("feature", "present", "restored")
@@ -558,7 +558,7 @@ class RepairFeatureViewRequest(_message.Message):
     REBUILD_FIELD_NUMBER: _ClassVar[int]
     name: str
     rebuild: bool
-    def __init__(self, name: _Optional[str] = ..., rebuild: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., rebuild: _Optional[bool] = ...) -> None: ...
 
 class RepairFeatureViewResponse(_message.Message):
     __slots__ = ()
@@ -606,7 +606,7 @@ class BackfillRequest(_message.Message):
     from_s: int
     to_s: int
     replace: bool
-    def __init__(self, name: _Optional[str] = ..., from_s: _Optional[int] = ..., to_s: _Optional[int] = ..., replace: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., from_s: _Optional[int] = ..., to_s: _Optional[int] = ..., replace: _Optional[bool] = ...) -> None: ...
 
 class RunsResponse(_message.Message):
     __slots__ = ("runs", "rows")
@@ -679,7 +679,7 @@ class ViewRun(_message.Message):
     rows_without_key: int
     removed_keys: int
     input_versions: _containers.ScalarMap[str, int]
-    def __init__(self, end_s: _Optional[int] = ..., counts_from_s: _Optional[int] = ..., job: _Optional[str] = ..., is_backfill: bool = ..., started_at_ms: _Optional[int] = ..., duration_ms: _Optional[int] = ..., rows: _Optional[int] = ..., rows_without_key: _Optional[int] = ..., removed_keys: _Optional[int] = ..., input_versions: _Optional[_Mapping[str, int]] = ...) -> None: ...
+    def __init__(self, end_s: _Optional[int] = ..., counts_from_s: _Optional[int] = ..., job: _Optional[str] = ..., is_backfill: _Optional[bool] = ..., started_at_ms: _Optional[int] = ..., duration_ms: _Optional[int] = ..., rows: _Optional[int] = ..., rows_without_key: _Optional[int] = ..., removed_keys: _Optional[int] = ..., input_versions: _Optional[_Mapping[str, int]] = ...) -> None: ...
 
 class ListPurgedRecordsRequest(_message.Message):
     __slots__ = ("feature_group", "page_token")

@@ -27,7 +27,7 @@ class SubscribeRequest(_message.Message):
     from_beginning: bool
     position: str
     feature_names: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, feature_group: _Optional[str] = ..., from_beginning: bool = ..., position: _Optional[str] = ..., feature_names: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, feature_group: _Optional[str] = ..., from_beginning: _Optional[bool] = ..., position: _Optional[str] = ..., feature_names: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class Changes(_message.Message):
     __slots__ = ("ipc", "position", "is_caught_up", "table_changed_at_us")
@@ -39,7 +39,7 @@ class Changes(_message.Message):
     position: str
     is_caught_up: bool
     table_changed_at_us: int
-    def __init__(self, ipc: _Optional[bytes] = ..., position: _Optional[str] = ..., is_caught_up: bool = ..., table_changed_at_us: _Optional[int] = ...) -> None: ...
+    def __init__(self, ipc: _Optional[bytes] = ..., position: _Optional[str] = ..., is_caught_up: _Optional[bool] = ..., table_changed_at_us: _Optional[int] = ...) -> None: ...
 
 class SqlRequest(_message.Message):
     __slots__ = ("sql",)
@@ -73,7 +73,7 @@ class JoinedFeatureGroup(_message.Message):
     outputs: _containers.RepeatedCompositeFieldContainer[_feature_store_pb2.FeatureOutput]
     version: int
     timestamp_us: int
-    def __init__(self, feature_group: _Optional[str] = ..., spine_key_column: _Optional[str] = ..., feature_names: _Optional[_Iterable[str]] = ..., look_back_seconds: _Optional[int] = ..., ignore_ttl: bool = ..., role: _Optional[str] = ..., outputs: _Optional[_Iterable[_Union[_feature_store_pb2.FeatureOutput, _Mapping]]] = ..., version: _Optional[int] = ..., timestamp_us: _Optional[int] = ...) -> None: ...
+    def __init__(self, feature_group: _Optional[str] = ..., spine_key_column: _Optional[str] = ..., feature_names: _Optional[_Iterable[str]] = ..., look_back_seconds: _Optional[int] = ..., ignore_ttl: _Optional[bool] = ..., role: _Optional[str] = ..., outputs: _Optional[_Iterable[_Union[_feature_store_pb2.FeatureOutput, _Mapping]]] = ..., version: _Optional[int] = ..., timestamp_us: _Optional[int] = ...) -> None: ...
 
 class PointInTimeJoinRequest(_message.Message):
     __slots__ = ("spine_sql", "cut_off_column", "joins", "only_written_by_cut_off", "feature_service", "feature_service_version", "save")
@@ -91,7 +91,7 @@ class PointInTimeJoinRequest(_message.Message):
     feature_service: str
     feature_service_version: int
     save: SaveOptions
-    def __init__(self, spine_sql: _Optional[str] = ..., cut_off_column: _Optional[str] = ..., joins: _Optional[_Iterable[_Union[JoinedFeatureGroup, _Mapping]]] = ..., only_written_by_cut_off: bool = ..., feature_service: _Optional[str] = ..., feature_service_version: _Optional[int] = ..., save: _Optional[_Union[SaveOptions, _Mapping]] = ...) -> None: ...
+    def __init__(self, spine_sql: _Optional[str] = ..., cut_off_column: _Optional[str] = ..., joins: _Optional[_Iterable[_Union[JoinedFeatureGroup, _Mapping]]] = ..., only_written_by_cut_off: _Optional[bool] = ..., feature_service: _Optional[str] = ..., feature_service_version: _Optional[int] = ..., save: _Optional[_Union[SaveOptions, _Mapping]] = ...) -> None: ...
 
 class SaveOptions(_message.Message):
     __slots__ = ("name", "pin", "labels")
@@ -101,7 +101,7 @@ class SaveOptions(_message.Message):
     name: str
     pin: bool
     labels: str
-    def __init__(self, name: _Optional[str] = ..., pin: bool = ..., labels: _Optional[str] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., pin: _Optional[bool] = ..., labels: _Optional[str] = ...) -> None: ...
 
 class TrainingSetRequest(_message.Message):
     __slots__ = ("options", "ipc")
@@ -125,7 +125,7 @@ class TrainingSetOptions(_message.Message):
     feature_service: str
     feature_service_version: int
     save: SaveOptions
-    def __init__(self, cut_off_column: _Optional[str] = ..., joins: _Optional[_Iterable[_Union[JoinedFeatureGroup, _Mapping]]] = ..., only_written_by_cut_off: bool = ..., feature_service: _Optional[str] = ..., feature_service_version: _Optional[int] = ..., save: _Optional[_Union[SaveOptions, _Mapping]] = ...) -> None: ...
+    def __init__(self, cut_off_column: _Optional[str] = ..., joins: _Optional[_Iterable[_Union[JoinedFeatureGroup, _Mapping]]] = ..., only_written_by_cut_off: _Optional[bool] = ..., feature_service: _Optional[str] = ..., feature_service_version: _Optional[int] = ..., save: _Optional[_Union[SaveOptions, _Mapping]] = ...) -> None: ...
 
 class SavedTrainingSet(_message.Message):
     __slots__ = ("name", "labels", "cut_off_column", "joins", "feature_group_ids", "only_written_by_cut_off", "feature_service", "feature_service_version", "rows", "created_by", "created_at_ms", "pinned", "lost_because", "id", "label_versions", "version_times_us", "view_ids", "statement", "labels_crc32")
@@ -188,7 +188,7 @@ class SavedTrainingSet(_message.Message):
     view_ids: _containers.ScalarMap[int, int]
     statement: _feature_store_pb2.ServiceStatement
     labels_crc32: int
-    def __init__(self, name: _Optional[str] = ..., labels: _Optional[str] = ..., cut_off_column: _Optional[str] = ..., joins: _Optional[_Iterable[_Union[JoinedFeatureGroup, _Mapping]]] = ..., feature_group_ids: _Optional[_Iterable[int]] = ..., only_written_by_cut_off: bool = ..., feature_service: _Optional[str] = ..., feature_service_version: _Optional[int] = ..., rows: _Optional[int] = ..., created_by: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., pinned: bool = ..., lost_because: _Optional[str] = ..., id: _Optional[str] = ..., label_versions: _Optional[_Mapping[int, int]] = ..., version_times_us: _Optional[_Mapping[int, int]] = ..., view_ids: _Optional[_Mapping[int, int]] = ..., statement: _Optional[_Union[_feature_store_pb2.ServiceStatement, _Mapping]] = ..., labels_crc32: _Optional[int] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., labels: _Optional[str] = ..., cut_off_column: _Optional[str] = ..., joins: _Optional[_Iterable[_Union[JoinedFeatureGroup, _Mapping]]] = ..., feature_group_ids: _Optional[_Iterable[int]] = ..., only_written_by_cut_off: _Optional[bool] = ..., feature_service: _Optional[str] = ..., feature_service_version: _Optional[int] = ..., rows: _Optional[int] = ..., created_by: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., pinned: _Optional[bool] = ..., lost_because: _Optional[str] = ..., id: _Optional[str] = ..., label_versions: _Optional[_Mapping[int, int]] = ..., version_times_us: _Optional[_Mapping[int, int]] = ..., view_ids: _Optional[_Mapping[int, int]] = ..., statement: _Optional[_Union[_feature_store_pb2.ServiceStatement, _Mapping]] = ..., labels_crc32: _Optional[int] = ...) -> None: ...
 
 class TrainingSetName(_message.Message):
     __slots__ = ("name",)
@@ -212,7 +212,7 @@ class PinTrainingSetRequest(_message.Message):
     PINNED_FIELD_NUMBER: _ClassVar[int]
     name: str
     pinned: bool
-    def __init__(self, name: _Optional[str] = ..., pinned: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., pinned: _Optional[bool] = ...) -> None: ...
 
 class DeletedFeatureGroup(_message.Message):
     __slots__ = ("name", "id", "created_at_ms", "deleted_at_ms", "is_dropping", "table")
@@ -228,7 +228,7 @@ class DeletedFeatureGroup(_message.Message):
     deleted_at_ms: int
     is_dropping: bool
     table: OfflineTableStatus
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., created_at_ms: _Optional[int] = ..., deleted_at_ms: _Optional[int] = ..., is_dropping: bool = ..., table: _Optional[_Union[OfflineTableStatus, _Mapping]] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., created_at_ms: _Optional[int] = ..., deleted_at_ms: _Optional[int] = ..., is_dropping: _Optional[bool] = ..., table: _Optional[_Union[OfflineTableStatus, _Mapping]] = ...) -> None: ...
 
 class WaitForOfflineRequest(_message.Message):
     __slots__ = ("feature_group", "timeout_ms", "reads")
@@ -248,7 +248,7 @@ class WaitForOfflineResponse(_message.Message):
     caught_up: bool
     pending_events: int
     pending_shards: _containers.RepeatedCompositeFieldContainer[PendingShard]
-    def __init__(self, caught_up: bool = ..., pending_events: _Optional[int] = ..., pending_shards: _Optional[_Iterable[_Union[PendingShard, _Mapping]]] = ...) -> None: ...
+    def __init__(self, caught_up: _Optional[bool] = ..., pending_events: _Optional[int] = ..., pending_shards: _Optional[_Iterable[_Union[PendingShard, _Mapping]]] = ...) -> None: ...
 
 class PendingShard(_message.Message):
     __slots__ = ("shard", "events")
@@ -264,7 +264,7 @@ class OfflineStatusRequest(_message.Message):
     ONLY_DELETED_FIELD_NUMBER: _ClassVar[int]
     feature_group: str
     only_deleted: bool
-    def __init__(self, feature_group: _Optional[str] = ..., only_deleted: bool = ...) -> None: ...
+    def __init__(self, feature_group: _Optional[str] = ..., only_deleted: _Optional[bool] = ...) -> None: ...
 
 class OfflineStatusResponse(_message.Message):
     __slots__ = ("tables", "deleted")
@@ -320,7 +320,7 @@ class OfflineTableStatus(_message.Message):
     has_erased_versions: bool
     verified_at_ms: int
     damaged_files: int
-    def __init__(self, feature_group: _Optional[str] = ..., location: _Optional[str] = ..., error: _Optional[str] = ..., imported_files: _Optional[int] = ..., imported_rows: _Optional[int] = ..., imported: _Optional[_Iterable[_Union[ImportedFile, _Mapping]]] = ..., suspended: _Optional[str] = ..., waiting_files: _Optional[int] = ..., refused_files: _Optional[int] = ..., refused: _Optional[_Iterable[_Union[OutsideFile, _Mapping]]] = ..., removed: _Optional[_Iterable[_Union[OutsideFile, _Mapping]]] = ..., version: _Optional[int] = ..., files: _Optional[int] = ..., bytes: _Optional[int] = ..., rows: _Optional[int] = ..., small_files: _Optional[int] = ..., rewritten_files: _Optional[int] = ..., retention_seconds: _Optional[int] = ..., removed_until_us: _Optional[int] = ..., has_erased_versions: bool = ..., verified_at_ms: _Optional[int] = ..., damaged_files: _Optional[int] = ...) -> None: ...
+    def __init__(self, feature_group: _Optional[str] = ..., location: _Optional[str] = ..., error: _Optional[str] = ..., imported_files: _Optional[int] = ..., imported_rows: _Optional[int] = ..., imported: _Optional[_Iterable[_Union[ImportedFile, _Mapping]]] = ..., suspended: _Optional[str] = ..., waiting_files: _Optional[int] = ..., refused_files: _Optional[int] = ..., refused: _Optional[_Iterable[_Union[OutsideFile, _Mapping]]] = ..., removed: _Optional[_Iterable[_Union[OutsideFile, _Mapping]]] = ..., version: _Optional[int] = ..., files: _Optional[int] = ..., bytes: _Optional[int] = ..., rows: _Optional[int] = ..., small_files: _Optional[int] = ..., rewritten_files: _Optional[int] = ..., retention_seconds: _Optional[int] = ..., removed_until_us: _Optional[int] = ..., has_erased_versions: _Optional[bool] = ..., verified_at_ms: _Optional[int] = ..., damaged_files: _Optional[int] = ...) -> None: ...
 
 class ImportedFile(_message.Message):
     __slots__ = ("path", "rows", "imported_at_ms")
@@ -458,7 +458,7 @@ class RecordTimes(_message.Message):
     sampled_records: int
     is_sample: bool
     percentiles_us: _containers.RepeatedScalarFieldContainer[int]
-    def __init__(self, sampled_records: _Optional[int] = ..., is_sample: bool = ..., percentiles_us: _Optional[_Iterable[int]] = ...) -> None: ...
+    def __init__(self, sampled_records: _Optional[int] = ..., is_sample: _Optional[bool] = ..., percentiles_us: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class ServedFreshness(_message.Message):
     __slots__ = ("feature_service", "role", "sampled_reads", "first_read_us", "last_read_us", "not_found_share", "expired_share", "age_percentiles_seconds")
@@ -520,7 +520,7 @@ class Distribution(_message.Message):
     omitted_values: int
     is_sample: bool
     is_estimate: bool
-    def __init__(self, rows: _Optional[int] = ..., sampled_rows: _Optional[int] = ..., null_share: _Optional[float] = ..., distinct_values: _Optional[int] = ..., quantiles: _Optional[_Iterable[float]] = ..., frequent_values: _Optional[_Iterable[_Union[FrequentValue, _Mapping]]] = ..., integer_quantiles: _Optional[_Iterable[int]] = ..., omitted_values: _Optional[int] = ..., is_sample: bool = ..., is_estimate: bool = ...) -> None: ...
+    def __init__(self, rows: _Optional[int] = ..., sampled_rows: _Optional[int] = ..., null_share: _Optional[float] = ..., distinct_values: _Optional[int] = ..., quantiles: _Optional[_Iterable[float]] = ..., frequent_values: _Optional[_Iterable[_Union[FrequentValue, _Mapping]]] = ..., integer_quantiles: _Optional[_Iterable[int]] = ..., omitted_values: _Optional[int] = ..., is_sample: _Optional[bool] = ..., is_estimate: _Optional[bool] = ...) -> None: ...
 
 class FrequentValue(_message.Message):
     __slots__ = ("value", "share")
@@ -550,7 +550,7 @@ class Drift(_message.Message):
     since_us: int
     principals: _containers.RepeatedScalarFieldContainer[str]
     only_nulls: bool
-    def __init__(self, drifted: bool = ..., is_served: bool = ..., training_set: _Optional[str] = ..., feature_service: _Optional[str] = ..., ratio: _Optional[float] = ..., sentence: _Optional[str] = ..., since_us: _Optional[int] = ..., principals: _Optional[_Iterable[str]] = ..., only_nulls: bool = ...) -> None: ...
+    def __init__(self, drifted: _Optional[bool] = ..., is_served: _Optional[bool] = ..., training_set: _Optional[str] = ..., feature_service: _Optional[str] = ..., ratio: _Optional[float] = ..., sentence: _Optional[str] = ..., since_us: _Optional[int] = ..., principals: _Optional[_Iterable[str]] = ..., only_nulls: _Optional[bool] = ...) -> None: ...
 
 class ExpectationResult(_message.Message):
     __slots__ = ("expectation", "state", "observed")
@@ -594,7 +594,7 @@ class LineageNode(_message.Message):
     is_current: bool
     owner: str
     is_selected: bool
-    def __init__(self, id: _Optional[str] = ..., kind: _Optional[str] = ..., name: _Optional[str] = ..., version: _Optional[int] = ..., is_current: bool = ..., owner: _Optional[str] = ..., is_selected: bool = ...) -> None: ...
+    def __init__(self, id: _Optional[str] = ..., kind: _Optional[str] = ..., name: _Optional[str] = ..., version: _Optional[int] = ..., is_current: _Optional[bool] = ..., owner: _Optional[str] = ..., is_selected: _Optional[bool] = ...) -> None: ...
 
 class LineageEdge(_message.Message):
     __slots__ = ("upstream", "downstream")
@@ -646,7 +646,7 @@ class PrincipalUsage(_message.Message):
     last_at_ms: int
     features: _containers.RepeatedScalarFieldContainer[str]
     has_read_all: bool
-    def __init__(self, principal: _Optional[str] = ..., kind: _Optional[str] = ..., feature_service: _Optional[str] = ..., count: _Optional[int] = ..., last_at_ms: _Optional[int] = ..., features: _Optional[_Iterable[str]] = ..., has_read_all: bool = ...) -> None: ...
+    def __init__(self, principal: _Optional[str] = ..., kind: _Optional[str] = ..., feature_service: _Optional[str] = ..., count: _Optional[int] = ..., last_at_ms: _Optional[int] = ..., features: _Optional[_Iterable[str]] = ..., has_read_all: _Optional[bool] = ...) -> None: ...
 
 class FeatureUsage(_message.Message):
     __slots__ = ("name", "state", "last_named_day_ms")

@@ -39,7 +39,7 @@ class Source(_message.Message):
     untrusted_timestamps: _containers.RepeatedCompositeFieldContainer[TimestampRange]
     key_changed_at_ms: int
     missing_list_ms: int
-    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., rejected_group: _Optional[str] = ..., definition: _Optional[_Union[SourceDefinition, _Mapping]] = ..., created_at_ms: _Optional[int] = ..., revision: _Optional[int] = ..., is_paused: bool = ..., stop_reason: _Optional[str] = ..., run: _Optional[_Union[SourceRun, _Mapping]] = ..., replay: _Optional[_Union[SourceReplay, _Mapping]] = ..., purged_at_ms: _Optional[int] = ..., unchecked_until_ms: _Optional[int] = ..., untrusted_timestamps: _Optional[_Iterable[_Union[TimestampRange, _Mapping]]] = ..., key_changed_at_ms: _Optional[int] = ..., missing_list_ms: _Optional[int] = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., id: _Optional[int] = ..., rejected_group: _Optional[str] = ..., definition: _Optional[_Union[SourceDefinition, _Mapping]] = ..., created_at_ms: _Optional[int] = ..., revision: _Optional[int] = ..., is_paused: _Optional[bool] = ..., stop_reason: _Optional[str] = ..., run: _Optional[_Union[SourceRun, _Mapping]] = ..., replay: _Optional[_Union[SourceReplay, _Mapping]] = ..., purged_at_ms: _Optional[int] = ..., unchecked_until_ms: _Optional[int] = ..., untrusted_timestamps: _Optional[_Iterable[_Union[TimestampRange, _Mapping]]] = ..., key_changed_at_ms: _Optional[int] = ..., missing_list_ms: _Optional[int] = ...) -> None: ...
 
 class TimestampRange(_message.Message):
     __slots__ = ("first_ms", "last_ms")
@@ -81,7 +81,7 @@ class SourceDefinition(_message.Message):
     rejects_unknown_fields: bool
     filter: _feature_store_pb2.Expression
     key_hash: int
-    def __init__(self, sql: _Optional[str] = ..., description: _Optional[str] = ..., feature_group: _Optional[str] = ..., feature_group_id: _Optional[int] = ..., connection: _Optional[str] = ..., topic: _Optional[str] = ..., format: _Optional[str] = ..., start: _Optional[str] = ..., time_zone: _Optional[str] = ..., max_rejected: _Optional[int] = ..., outputs: _Optional[_Iterable[_Union[SourceOutput, _Mapping]]] = ..., has_wildcard: bool = ..., rejects_unknown_fields: bool = ..., filter: _Optional[_Union[_feature_store_pb2.Expression, _Mapping]] = ..., key_hash: _Optional[int] = ...) -> None: ...
+    def __init__(self, sql: _Optional[str] = ..., description: _Optional[str] = ..., feature_group: _Optional[str] = ..., feature_group_id: _Optional[int] = ..., connection: _Optional[str] = ..., topic: _Optional[str] = ..., format: _Optional[str] = ..., start: _Optional[str] = ..., time_zone: _Optional[str] = ..., max_rejected: _Optional[int] = ..., outputs: _Optional[_Iterable[_Union[SourceOutput, _Mapping]]] = ..., has_wildcard: _Optional[bool] = ..., rejects_unknown_fields: _Optional[bool] = ..., filter: _Optional[_Union[_feature_store_pb2.Expression, _Mapping]] = ..., key_hash: _Optional[int] = ...) -> None: ...
 
 class SourceOutput(_message.Message):
     __slots__ = ("feature", "field", "expression")
@@ -121,7 +121,7 @@ class SourceReplay(_message.Message):
     is_done: bool
     replayed: int
     still_rejected: int
-    def __init__(self, number: _Optional[int] = ..., overwrites: bool = ..., is_done: bool = ..., replayed: _Optional[int] = ..., still_rejected: _Optional[int] = ...) -> None: ...
+    def __init__(self, number: _Optional[int] = ..., overwrites: _Optional[bool] = ..., is_done: _Optional[bool] = ..., replayed: _Optional[int] = ..., still_rejected: _Optional[int] = ...) -> None: ...
 
 class SourceStatus(_message.Message):
     __slots__ = ("source", "state", "problem", "is_settled", "lag_messages", "lag_ms", "complete_age_ms", "partitions", "recently_rejected", "absent_fields")
@@ -145,7 +145,7 @@ class SourceStatus(_message.Message):
     partitions: _containers.RepeatedCompositeFieldContainer[SourcePartition]
     recently_rejected: int
     absent_fields: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, source: _Optional[_Union[Source, _Mapping]] = ..., state: _Optional[str] = ..., problem: _Optional[str] = ..., is_settled: bool = ..., lag_messages: _Optional[int] = ..., lag_ms: _Optional[int] = ..., complete_age_ms: _Optional[int] = ..., partitions: _Optional[_Iterable[_Union[SourcePartition, _Mapping]]] = ..., recently_rejected: _Optional[int] = ..., absent_fields: _Optional[_Iterable[str]] = ...) -> None: ...
+    def __init__(self, source: _Optional[_Union[Source, _Mapping]] = ..., state: _Optional[str] = ..., problem: _Optional[str] = ..., is_settled: _Optional[bool] = ..., lag_messages: _Optional[int] = ..., lag_ms: _Optional[int] = ..., complete_age_ms: _Optional[int] = ..., partitions: _Optional[_Iterable[_Union[SourcePartition, _Mapping]]] = ..., recently_rejected: _Optional[int] = ..., absent_fields: _Optional[_Iterable[str]] = ...) -> None: ...
 
 class SourcePartition(_message.Message):
     __slots__ = ("partition", "consumer", "next_offset", "end_offset", "lag_ms", "complete_age_ms")
@@ -193,7 +193,7 @@ class ReplaySourceRequest(_message.Message):
     OVERWRITES_FIELD_NUMBER: _ClassVar[int]
     name: str
     overwrites: bool
-    def __init__(self, name: _Optional[str] = ..., overwrites: bool = ...) -> None: ...
+    def __init__(self, name: _Optional[str] = ..., overwrites: _Optional[bool] = ...) -> None: ...
 
 class DeleteSourceResponse(_message.Message):
     __slots__ = ()
