@@ -69,7 +69,7 @@ impl Principal {
         let start: String =
             self.name.chars().take(31).map(|c| if c.is_ascii_alphanumeric() { c } else { '-' }).collect();
         let hash = Md5::new().chain_update(self.name.len().to_be_bytes()).chain_update(&*self.name).finalize();
-        format!("{start}-{hash:x}")
+        format!("{start}-{:032x}", u128::from_be_bytes(hash.into()))
     }
 
     pub(crate) fn is_among(&self, readers: &HistoryReaders) -> bool {

@@ -115,20 +115,20 @@ impl Element {
                 return None;
             }
             match event {
-                Event::Start(start) if open.len() <= DEPTH_MAX => open.push(Self::named(start.local_name().as_ref())?),
+                Event::Start(start) if open.len() <= DEPTH_MAX => open.push(Self::named(start.local_name().as_ref())),
                 Event::Start(_) => return None,
-                Event::Empty(empty) => open.last_mut()?.children.push(Self::named(empty.local_name().as_ref())?),
+                Event::Empty(empty) => open.last_mut()?.children.push(Self::named(empty.local_name().as_ref())),
                 Event::End(_) => {
                     let closed = open.pop()?;
                     open.last_mut()?.children.push(closed);
                 }
-                Event::Text(text) => open.last_mut()?.text.push_str(&text.decode().ok()?),
-                Event::CData(text) => open.last_mut()?.text.push_str(&text.decode().ok()?),
+                Event::Text(text) => open.last_mut()?.text.push_str(&text),
+                Event::CData(text) => open.last_mut()?.text.push_str(&text),
                 Event::GeneralRef(reference) => {
                     let text = &mut open.last_mut()?.text;
                     match reference.resolve_char_ref().ok()? {
                         Some(c) => text.push(c),
-                        None => text.push_str(quick_xml::escape::resolve_predefined_entity(&reference.decode().ok()?)?),
+                        None => text.push_str(quick_xml::escape::resolve_predefined_entity(&reference)?),
                     }
                 }
                 Event::Eof => break,
@@ -139,8 +139,8 @@ impl Element {
         document.children.pop().filter(|_| document.children.is_empty())
     }
 
-    fn named(name: &[u8]) -> Option<Self> {
-        Some(Self { name: String::from_utf8(name.to_vec()).ok()?, ..Self::default() })
+    fn named(name: &str) -> Self {
+        Self { name: name.to_owned(), ..Self::default() }
     }
 
     pub(crate) fn children<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a Self> {

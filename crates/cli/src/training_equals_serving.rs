@@ -22,7 +22,7 @@ use granary_server::roles::dev::{Cluster, start_for_demo};
 use granary_types::EventTime;
 use rand::rngs::StdRng;
 use rand::seq::IndexedRandom;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::client::{Client, Options, arrow_batches};
 

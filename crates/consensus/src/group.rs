@@ -277,7 +277,7 @@ impl Group {
         match self.inner.raft.initialize(members).await {
             // Not allowed: entries or a vote of the initialised group arrived in the meantime.
             Ok(()) | Err(RaftError::APIError(InitializeError::NotAllowed(_))) => Ok(()),
-            Err(RaftError::APIError(InitializeError::NotInMembers(error))) => Err(Error::Members(error.to_string())),
+            Err(RaftError::APIError(error)) => Err(Error::Members(error.to_string())),
             Err(RaftError::Fatal(error)) => Err(Error::Raft(error.to_string())),
         }
     }

@@ -16,8 +16,8 @@ use granary_proto::internal::consensus_server::{Consensus, ConsensusServer};
 use granary_transport::{Services, methods};
 use granary_types::ShardId;
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, TransferLeaderError, TransferLeaderRequest, TransferLeaderResponse,
-    VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use openraft::storage::Snapshot;
 use parking_lot::{RwLock, RwLockReadGuard};
@@ -28,7 +28,7 @@ use crate::group::Group;
 use crate::snapshot::FileId;
 use crate::snapshot::export::Export;
 use crate::snapshot::transfer;
-use crate::type_config::TypeConfig;
+use crate::type_config::{LogId, TypeConfig};
 
 /// Serves the groups of one node. Cheap to clone; clones share the groups.
 #[derive(Debug, Clone, Default)]
@@ -50,7 +50,7 @@ impl ConsensusService {
     /// Refuses requests to the group from now on.
     pub fn unregister(&self, group: ShardId) {
         if let Some(group) = self.groups.write().remove(&group) {
-            group.set_raft_timer(true);
+            group.set_raft_timers(true);
         }
     }
 
@@ -88,6 +88,7 @@ impl ConsensusService {
             leader_commit: request.committed.map(log_id_from_wire),
             entries: request.entries.into_iter().map(entry_from_wire).collect::<Result<_, _>>().map_err(malformed)?,
         };
+        let last = request.last_log_id();
         let response = group.raft().append_entries(request).await.map_err(stopped)?;
         let progress = Some(group.peer_progress().own_progress());
         let (capacity_bytes, serves_reads) = (group.capacities().own(), group.serves_reads());
@@ -96,7 +97,7 @@ impl ConsensusService {
             capacity_bytes,
             serves_reads,
             load: Some(group.load()),
-            ..append_response_to_wire(&response)
+            ..append_response_to_wire(&response, last)
         })
     }
 
@@ -165,7 +166,7 @@ impl Consensus for ConsensusService {
     async fn vote(&self, request: Request<wire::RaftVoteRequest>) -> Result<Response<wire::RaftVoteResponse>, Status> {
         let request = request.into_inner();
         let group = self.route(request.header.as_ref())?;
-        let response = group.raft().vote(vote_request(&request)?).await.map_err(stopped)?;
+        let response = group.raft().vote(vote_request(&group, &request)?).await.map_err(stopped)?;
         let progress = Some(group.peer_progress().own_progress());
         Ok(Response::new(wire::RaftVoteResponse { progress, ..vote_response_to_wire(&response) }))
     }
@@ -176,7 +177,7 @@ impl Consensus for ConsensusService {
     ) -> Result<Response<wire::RaftVoteResponse>, Status> {
         let request = request.into_inner();
         let group = self.route(request.header.as_ref())?;
-        let mut response = group.raft().pre_vote(vote_request(&request)?).await.map_err(stopped)?;
+        let mut response = group.raft().pre_vote(vote_request(&group, &request)?).await.map_err(stopped)?;
         response.vote_granted &= !group.has_working_leader();
         let progress = Some(group.peer_progress().own_progress());
         Ok(Response::new(wire::RaftVoteResponse { progress, ..vote_response_to_wire(&response) }))
@@ -285,11 +286,12 @@ fn stopped(error: impl std::fmt::Display) -> Status {
     Status::unavailable(format!("group is stopped: {error}"))
 }
 
-fn vote_request(request: &wire::RaftVoteRequest) -> Result<VoteRequest<TypeConfig>, Status> {
+fn vote_request(group: &Group, request: &wire::RaftVoteRequest) -> Result<VoteRequest<TypeConfig>, Status> {
     Ok(VoteRequest {
         vote: vote_from_wire(request.vote).map_err(malformed)?,
         last_log_id: request.last.map(log_id_from_wire),
-        leadership_transfer: request.leadership_transfer,
+        // Any transfer ends the lease of the present leader, on which no read depends.
+        leadership_transfer_from: group.vote().filter(|_| request.leadership_transfer),
     })
 }
 
@@ -302,15 +304,14 @@ fn vote_response_to_wire(response: &VoteResponse<TypeConfig>) -> wire::RaftVoteR
     }
 }
 
-fn append_response_to_wire(response: &AppendEntriesResponse<TypeConfig>) -> wire::RaftAppendResponse {
+/// `last` is the last entry of the request.
+fn append_response_to_wire(response: &AppendResult<TypeConfig>, last: Option<LogId>) -> wire::RaftAppendResponse {
     use wire::raft_append_response::Outcome;
     let outcome = match response {
-        AppendEntriesResponse::Success => Outcome::Success(true),
-        AppendEntriesResponse::PartialSuccess(upto) => {
-            Outcome::Partial(wire::PartialSuccess { upto: upto.as_ref().map(log_id_to_wire) })
-        }
-        AppendEntriesResponse::Conflict => Outcome::Conflict(true),
-        AppendEntriesResponse::HigherVote(vote) => Outcome::HigherVote(vote_to_wire(vote)),
+        Ok(upto) if *upto == last => Outcome::Success(true),
+        Ok(upto) => Outcome::Partial(wire::PartialSuccess { upto: upto.as_ref().map(log_id_to_wire) }),
+        Err(AppendError::Conflict { .. }) => Outcome::Conflict(true),
+        Err(AppendError::HigherVote(vote)) => Outcome::HigherVote(vote_to_wire(vote)),
     };
     wire::RaftAppendResponse { outcome: Some(outcome), ..Default::default() }
 }

@@ -137,7 +137,7 @@ impl Settings {
             // behind what it acknowledged before.
             enable_leader_restore: Some(false),
             allow_log_reversion: Some(false),
-            backoff: "100ms 200ms 400ms ...2s".to_owned(),
+            backoff: Some("100ms 200ms 400ms ...2s".to_owned()),
             ..openraft::Config::default()
         };
         config.validate().map_err(|error| Error::Settings(error.to_string()))

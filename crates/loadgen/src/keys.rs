@@ -1,6 +1,6 @@
 //! Chooses the keys of operations from a uniform or Zipf distribution, by a seed.
 
-use rand::Rng;
+use rand::RngExt;
 use rand::distr::Uniform;
 use rand_distr::{Distribution, Zipf};
 
@@ -50,7 +50,7 @@ impl Keys {
     }
 
     /// Draws one key.
-    pub fn draw(&self, random: &mut impl Rng) -> u64 {
+    pub fn draw(&self, random: &mut impl RngExt) -> u64 {
         let rank = match &self.ranks {
             Ranks::Uniform(ranks) => ranks.sample(random),
             #[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "a whole number from 1 on")]
@@ -60,7 +60,7 @@ impl Keys {
     }
 
     /// Draws `wanted` different keys, or all keys if there are fewer.
-    pub fn draw_distinct(&self, wanted: u64, random: &mut impl Rng) -> Vec<u64> {
+    pub fn draw_distinct(&self, wanted: u64, random: &mut impl RngExt) -> Vec<u64> {
         let wanted = usize::try_from(wanted.min(self.count)).unwrap_or(usize::MAX);
         let mut seen = std::collections::HashSet::with_capacity(wanted);
         let mut keys = Vec::with_capacity(wanted);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 use rand_distr::{Distribution, Exp1};
 
 /// The distribution of the gaps between arrivals.
@@ -26,7 +26,7 @@ pub struct Phase {
 }
 
 /// The arrivals of one class of operations: their times since the start of the run, in order.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub struct Arrivals {
     phases: Vec<Phase>,
     /// The phase of the next arrival, or an earlier one.
@@ -99,7 +99,7 @@ pub struct Arrival {
 }
 
 /// The arrivals of several classes, in the order of their times.
-#[derive(Debug, Clone)]
+#[derive(Debug)]
 pub struct MergedArrivals {
     classes: Vec<(Arrivals, Option<Duration>, u64)>,
 }

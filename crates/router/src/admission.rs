@@ -89,7 +89,7 @@ impl Admission {
     /// Adds the permits of an admitted request to a share. `None` if the share is larger than the free capacity.
     fn add_to_share<'a>(&self, share: &'a AtomicUsize, permits: usize) -> Option<ShareGuard<'a>> {
         let grow = |held| (held <= self.requests.available_permits()).then_some(held + permits);
-        share.fetch_update(Ordering::Relaxed, Ordering::Relaxed, grow).ok().map(|_| ShareGuard { share, permits })
+        share.try_update(Ordering::Relaxed, Ordering::Relaxed, grow).ok().map(|_| ShareGuard { share, permits })
     }
 }
 

@@ -75,7 +75,7 @@ impl Router {
     pub(crate) fn log_answer(&self, answer: Answer) {
         let (context, bytes) = (&self.context, answer.memory_bytes());
         let add = |queued: usize| Some(queued + bytes).filter(|sum| *sum <= QUEUE_BYTES_MAX);
-        if context.log_queue.bytes.fetch_update(Relaxed, Relaxed, add).is_err() {
+        if context.log_queue.bytes.try_update(Relaxed, Relaxed, add).is_err() {
             return context.count_logged("queue_full", answer.row_count());
         }
         context.metrics.log_queue_bytes.add(bytes as i64);

@@ -63,7 +63,7 @@ impl RetryBudget {
     pub fn withdraw(&self, now: Instant) -> bool {
         self.refill(now);
         let withdrawn = |available: i64| (available >= RETRY).then(|| available - RETRY);
-        self.available.fetch_update(Ordering::Relaxed, Ordering::Relaxed, withdrawn).is_ok()
+        self.available.try_update(Ordering::Relaxed, Ordering::Relaxed, withdrawn).is_ok()
     }
 
     /// The whole retries that are left.
@@ -81,7 +81,7 @@ impl RetryBudget {
             *refilled_at = now;
             let refilled = |available: i64| Some((available + thousandths).min(self.max.max(available)));
             // It always has a new value to set.
-            self.available.fetch_update(Ordering::Relaxed, Ordering::Relaxed, refilled).ok();
+            self.available.try_update(Ordering::Relaxed, Ordering::Relaxed, refilled).ok();
         }
     }
 }

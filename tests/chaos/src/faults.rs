@@ -13,7 +13,7 @@ use std::time::Duration;
 use anyhow::Context;
 use granary_history::Recorder;
 use granary_history::model::{self, EventKind, FaultPhase, Installed};
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use crate::cluster::Service;

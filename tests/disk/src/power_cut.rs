@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 use crate::journal::Journal;
 use crate::model::Model;

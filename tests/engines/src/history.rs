@@ -8,7 +8,7 @@ use granary_proto::internal::{
 };
 use prost::Message;
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 const RECORDS: u32 = 600;
 const WRITES: u32 = 6;

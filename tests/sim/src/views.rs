@@ -180,7 +180,7 @@ impl Load {
                     .await;
             } else {
                 let is_large =
-                    self.large_rows.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |it| it.checked_sub(1)).is_ok();
+                    self.large_rows.try_update(Ordering::SeqCst, Ordering::SeqCst, |it| it.checked_sub(1)).is_ok();
                 let padding = "x".repeat(if is_large { 100 << 10 } else { 0 });
                 let values = [
                     ("id", id),

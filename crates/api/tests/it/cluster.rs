@@ -476,7 +476,7 @@ impl Meta for Node {
         let command = request.into_inner().command.and_then(|command| command.command);
         let reply = self.shared.apply(&command.ok_or_else(|| Status::invalid_argument("no command"))?);
         let lost = &self.shared.proposals_lost;
-        if lost.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok() {
+        if lost.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok() {
             return Err(Status::unknown("the answer is lost"));
         }
         Ok(Response::new(internal::ProposeResponse { reply: Some(reply) }))

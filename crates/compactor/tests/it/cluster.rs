@@ -549,5 +549,5 @@ pub(crate) fn group(id: u32, name: &str, version: u32) -> FeatureGroup {
 
 /// Decrements a counter. Returns `false` if it was 0.
 fn take(counter: &AtomicUsize) -> bool {
-    counter.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok()
+    counter.try_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok()
 }

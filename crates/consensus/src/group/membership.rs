@@ -47,7 +47,7 @@ impl Group {
         let voter_sets = membership.get_joint_config();
         GroupMembership {
             voters: voter_sets.last().into_iter().flatten().copied().map(ReplicaId).collect(),
-            learners: membership.learner_ids().map(ReplicaId).collect(),
+            learners: membership.non_write_voter_ids().map(ReplicaId).collect(),
             is_joint: voter_sets.len() > 1,
             is_committed: log_id <= metrics.local_committed,
             log_id,

@@ -1,8 +1,8 @@
-//! Quiescence: a replica in a group with a working leader runs without openraft's timer (ADR 26).
+//! Quiescence: a replica in a group with a working leader runs without openraft's timers (ADR 26).
 //!
-//! That timer only sends heartbeats and starts elections. The node's coalesced heartbeats replace it for as long as a
+//! They only send heartbeats and start elections. The node's coalesced heartbeats replace them for as long as a
 //! majority answers them. A leader sends a Raft heartbeat only when a follower has something to learn. When contact is
-//! lost, the timer runs again. Safety depends on none of this.
+//! lost, the timers run again. Safety depends on none of this.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -97,14 +97,14 @@ impl Group {
     pub(crate) fn tick(&self, mut send: impl FnMut(&Peer, GroupHeartbeat)) {
         let inner = &self.inner;
         if inner.last_heartbeat.has_lease(self.vote(), self.lease()) {
-            return self.set_raft_timer(false);
+            return self.set_raft_timers(false);
         }
         let metrics = inner.metrics.borrow_watched();
         let mut contacts = inner.contacts.lock();
         contacts.reset_unless(metrics.vote);
         let is_working =
             contacts.is_working_leader(&metrics, self.lease()) && inner.peer_progress.check_active().is_ok();
-        self.set_raft_timer(!is_working);
+        self.set_raft_timers(!is_working);
         if !is_working {
             return;
         }
@@ -143,8 +143,15 @@ impl Group {
         });
     }
 
-    pub(crate) fn set_raft_timer(&self, runs: bool) {
-        self.inner.raft.runtime_config().tick(runs);
+    pub(crate) fn set_raft_timers(&self, runs: bool) {
+        // Each call wakes openraft's task, also if it changes nothing.
+        let timers = self.inner.raft.runtime_config();
+        if timers.is_tick_enabled() != runs {
+            timers.tick(runs);
+        }
+        if timers.is_elect_enabled() != runs {
+            timers.elect(runs);
+        }
     }
 
     pub(crate) fn receive_heartbeat(&self, heartbeat: &GroupHeartbeat) -> GroupHeartbeatAck {

@@ -21,8 +21,8 @@ use openraft::base::{BoxFuture, BoxStream};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Timeout, Unreachable};
 use openraft::network::{RPCOption, RPCTypes, RaftNetworkFactory, RaftNetworkV2, stream_append_sequential};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderError,
-    TransferLeaderRequest, TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendError, AppendResult, SnapshotResponse, TransferLeaderError, TransferLeaderRequest,
+    TransferLeaderResponse, VoteRequest, VoteResponse,
 };
 use parking_lot::Mutex;
 use prost::Message;
@@ -37,7 +37,7 @@ use crate::rollback_protection::log_progress::PeerProgress;
 use crate::snapshot::{SnapshotFile, SnapshotStore};
 use crate::spec::GroupSpec;
 use crate::stats::Stats;
-use crate::type_config::{Peer, TypeConfig, Vote};
+use crate::type_config::{LogId, Peer, TypeConfig, Vote};
 
 type AppendRequest = AppendEntriesRequest<TypeConfig>;
 type RpcError = RPCError<TypeConfig>;
@@ -214,7 +214,7 @@ impl PeerClient {
             header: Some(self.header()),
             vote: Some(vote_to_wire(&request.vote)),
             last: request.last_log_id.as_ref().map(log_id_to_wire),
-            leadership_transfer: request.leadership_transfer,
+            leadership_transfer: request.leadership_transfer_from.is_some(),
         }
     }
 }
@@ -226,7 +226,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         &mut self,
         request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<TypeConfig>, RpcError> {
+    ) -> Result<AppendResult<TypeConfig>, RpcError> {
         // A heartbeat may take until the next one is due. Entries have to be sent, synced and confirmed, which takes
         // longer.
         let timeout =
@@ -239,6 +239,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         let heartbeat = request.entries.is_empty();
         self.stats.raft_heartbeats.add(heartbeat.into());
         let peer_progress = if heartbeat { self.peer_progress.gossip_for(self.header.to_replica) } else { Vec::new() };
+        let (previous, last) = (request.prev_log_id, request.last_log_id());
         let message = wire::RaftAppendRequest {
             header: Some(self.header()),
             peer_progress,
@@ -254,14 +255,14 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         }
         self.record_progress(response.progress.as_ref())?;
         self.capacities.record(self.header.to_replica, response.capacity_bytes, response.load);
-        append_response_from_wire(response).map_err(malformed)
+        append_response_from_wire(response, previous, last).map_err(malformed)
     }
 
     fn stream_append<'s, S>(
         &'s mut self,
         input: S,
         option: RPCOption,
-    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<StreamAppendResult<TypeConfig>, RpcError>>, RpcError>>
+    ) -> BoxFuture<'s, Result<BoxStream<'s, Result<AppendResult<TypeConfig>, RpcError>>, RpcError>>
     where
         S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
     {
@@ -343,15 +344,20 @@ fn rpc_error(status: &Status) -> RpcError {
     }
 }
 
+/// `previous` and `last` are those of the request.
 fn append_response_from_wire(
     response: wire::RaftAppendResponse,
-) -> Result<AppendEntriesResponse<TypeConfig>, Malformed> {
+    previous: Option<LogId>,
+    last: Option<LogId>,
+) -> Result<AppendResult<TypeConfig>, Malformed> {
     use wire::raft_append_response::Outcome;
     Ok(match response.outcome.ok_or(Malformed("append response"))? {
-        Outcome::Success(_) => AppendEntriesResponse::Success,
-        Outcome::Partial(partial) => AppendEntriesResponse::PartialSuccess(partial.upto.map(log_id_from_wire)),
-        Outcome::Conflict(_) => AppendEntriesResponse::Conflict,
-        Outcome::HigherVote(vote) => AppendEntriesResponse::HigherVote(vote_from_wire(Some(vote))?),
+        Outcome::Success(_) => Ok(last),
+        Outcome::Partial(partial) => Ok(partial.upto.map(log_id_from_wire)),
+        Outcome::Conflict(_) => {
+            Err(AppendError::Conflict { log_id: previous.ok_or(Malformed("conflict"))?, hint: None })
+        }
+        Outcome::HigherVote(vote) => Err(AppendError::HigherVote(vote_from_wire(Some(vote))?)),
     })
 }
 

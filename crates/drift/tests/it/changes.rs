@@ -2,7 +2,7 @@
 
 use granary_drift::{Change, Detector, Row, Value};
 use rand::rngs::StdRng;
-use rand::{Rng, SeedableRng};
+use rand::{RngExt, SeedableRng};
 
 fn change(reference: &[(Row<'_>, i64)], current: &[(Row<'_>, i64)], starts_us: &[i64]) -> Option<Change> {
     let [earlier, later]: [(Vec<_>, Vec<_>); 2] =

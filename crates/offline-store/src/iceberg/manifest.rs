@@ -93,8 +93,8 @@ impl Manifest {
 /// [`Error::Avro`].
 pub(crate) fn encode_manifest(group: &FeatureGroup, entries: &[Entry], snapshot: i64) -> Result<Vec<u8>, Error> {
     let spec = entries.first().map_or(PARTITIONED_BY_DAY, |entry| entry.file.spec());
-    let schema = avro_schema(&manifest_schema(group, spec))?;
-    let mut writer = writer(&schema);
+    let schema = avro_schema(manifest_schema(group, spec))?;
+    let mut writer = writer(&schema)?;
     for (key, value) in [
         ("schema", schema_json(group).to_string()),
         ("schema-id", schema_id(group).to_string()),
@@ -107,7 +107,7 @@ pub(crate) fn encode_manifest(group: &FeatureGroup, entries: &[Entry], snapshot:
     }
     let (partition, event_time) = (avro_name(&partition_name(group)), event_time_id(group));
     for entry in entries {
-        writer.append(entry_value(group, entry, snapshot, &partition, event_time)?).map_err(avro)?;
+        writer.append_value(entry_value(group, entry, snapshot, &partition, event_time)?).map_err(avro)?;
     }
     writer.into_inner().map_err(avro)
 }
@@ -131,8 +131,8 @@ pub(crate) fn encode_list(
     snapshot: i64,
     parent: Option<i64>,
 ) -> Result<Vec<u8>, Error> {
-    let schema = avro_schema(&list_schema())?;
-    let mut writer = writer(&schema);
+    let schema = avro_schema(list_schema())?;
+    let mut writer = writer(&schema)?;
     let parent = parent.map_or("null".to_owned(), |parent| parent.to_string());
     for (key, value) in [
         ("snapshot-id", snapshot.to_string()),
@@ -143,7 +143,7 @@ pub(crate) fn encode_list(
         writer.add_user_metadata(key.to_owned(), value).map_err(avro)?;
     }
     for manifest in manifests {
-        writer.append(manifest_value(group, manifest)?).map_err(avro)?;
+        writer.append_value(manifest_value(group, manifest)?).map_err(avro)?;
     }
     writer.into_inner().map_err(avro)
 }
@@ -156,15 +156,15 @@ pub(crate) fn decode_list(bytes: &[u8]) -> Result<Vec<Manifest>, Error> {
     Reader::new(bytes).map_err(avro)?.map(|value| AvroRecord::of(value.map_err(avro)?)?.manifest()).collect()
 }
 
-fn writer(schema: &Schema) -> Writer<'_, Vec<u8>> {
-    Writer::with_codec(schema, Vec::new(), Codec::Deflate(Default::default()))
+fn writer(schema: &Schema) -> Result<Writer<'_, Vec<u8>>, Error> {
+    Writer::with_codec(schema, Vec::new(), Codec::Deflate(Default::default())).map_err(avro)
 }
 
 fn avro(error: apache_avro::Error) -> Error {
     Error::Avro(error)
 }
 
-fn avro_schema(schema: &Value) -> Result<Schema, Error> {
+fn avro_schema(schema: Value) -> Result<Schema, Error> {
     Schema::parse(schema).map_err(avro)
 }
 

@@ -3,6 +3,8 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use sysinfo::{MemoryRefreshKind, RefreshKind, System};
+
 /// The memory that a process may use, in bytes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Limit {
@@ -15,9 +17,8 @@ pub(super) enum Limit {
 
 impl Limit {
     pub(super) fn detect() -> Self {
-        let mut system = sysinfo::System::new();
-        system.refresh_memory();
-        let machine = system.total_memory();
+        let memory = RefreshKind::nothing().with_memory(MemoryRefreshKind::everything());
+        let machine = System::new_with_specifics(memory).map_or(0, |system| system.total_memory());
         // Without a limit, cgroup v1 reports a number far beyond any memory.
         match cgroup_limit(Path::new("/proc/self/cgroup"), Path::new("/sys/fs/cgroup")) {
             Some(limit) if limit < machine || machine == 0 => Self::Container(limit),

@@ -5,7 +5,7 @@ use std::ops::Range;
 
 use granary_history::model::{FaultPhase, Installed};
 use granary_test_disk::{Fault as DiskFault, Op, errno};
-use rand::Rng;
+use rand::RngExt;
 
 use super::{Fault, FaultInjector};
 use crate::network::Host;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use granary_history::model::{FaultPhase, Installed};
 use granary_proto::internal::SetDraining;
 use granary_proto::internal::change_cluster_request::Change;
-use rand::Rng;
+use rand::RngExt;
 use rand::seq::IndexedRandom;
 
 use super::{Fault, FaultInjector};

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use granary_test_disk::{Files, Node};
 use granary_test_engines::oracle::Oracle;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use crate::process::{Job, Process, Report};

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 
 use granary_test_disk::{Disk, Fault, Op, Shim, errno};
 use granary_test_engines::oracle::Oracle;
-use rand::Rng;
+use rand::RngExt;
 use rand::rngs::StdRng;
 
 use crate::process::{Job, Process};

@@ -2,7 +2,7 @@
 //! checkpoints, merges, writes a snapshot or removes SSTables.
 
 use granary_test_engines::oracle::Oracle;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::process::{Job, Process, check};
 use crate::support::{assert_recovers, rng, scaled_count, seed, tempdir};

@@ -7,7 +7,7 @@ use std::fs;
 use granary_test_disk::{Disk, Order, PowerCut, Shim};
 use granary_test_engines::oracle::Oracle;
 use granary_test_engines::replica::newest_snapshot;
-use rand::Rng;
+use rand::RngExt;
 
 use crate::process::{Job, Process};
 use crate::support::{assert_recovers, rng, scaled_count, seed, silence_engine_panics, simulate_reboot, tempdir};

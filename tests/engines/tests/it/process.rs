@@ -10,7 +10,7 @@ use granary_store_sled::OpenState;
 use granary_test_disk::note;
 use granary_test_engines::oracle::Oracle;
 use granary_test_engines::replica::{Replica, ReplicaError, newest_snapshot};
-use rand::Rng;
+use rand::RngExt;
 use xxhash_rust::xxh3::xxh3_64;
 
 use crate::support::{rng, silence_engine_panics};
