@@ -1,5 +1,6 @@
 """The S3 that Granary serves: what boto3 does with it, what it keeps, what it refuses."""
 
+import base64
 import hashlib
 import http.client
 import io
@@ -99,6 +100,21 @@ def test_bytes_that_changed_on_the_way_are_refused(s3, bucket):
         assert code(refused) == "BadDigest"
     with pytest.raises(ClientError):
         s3.head_object(Bucket=bucket, Key="a")
+
+
+@pytest.mark.parametrize("algorithm, expected", [
+    ("CRC32C", "e3069283"),
+    ("CRC64NVME", "ae8b14860a799888"),
+    ("SHA1", "f7c3bc1d808e04732adf679965ccc34ca7ae3441"),
+    ("SHA256", "15e2b0d3c33891ebb0f1ef609ec419420c20e320ce94c65fbc8c3312448eb225"),
+])
+def test_each_kind_of_checksum_is_verified(s3, bucket, algorithm, expected):
+    checksum = {f"Checksum{algorithm}": base64.b64encode(bytes.fromhex(expected)).decode()}
+    s3.put_object(Bucket=bucket, Key="a", Body=b"123456789", **checksum)
+    with pytest.raises(ClientError) as refused:
+        s3.put_object(Bucket=bucket, Key="a", Body=b"123456780", **checksum)
+    assert code(refused) == "BadDigest"
+    assert s3.get_object(Bucket=bucket, Key="a")["Body"].read() == b"123456789"
 
 
 def test_chunked_bodies_are_put_together(server, s3, bucket):

@@ -3,9 +3,21 @@
 use base64::Engine;
 use base64::prelude::BASE64_STANDARD;
 use bytes::{Bytes, BytesMut};
+use crc::{CRC_32_ISCSI, CRC_64_NVME, Crc};
 use md5::{Digest, Md5};
+use ring::digest::{SHA1_FOR_LEGACY_USE_ONLY, SHA256, digest};
 
 use super::{Request, S3Error};
+
+type Checksum = fn(&[u8]) -> Vec<u8>;
+
+const CHECKSUMS: [(&str, Checksum); 5] = [
+    ("CRC32", |bytes| crc32fast::hash(bytes).to_be_bytes().into()),
+    ("CRC32C", |bytes| Crc::<u32>::new(&CRC_32_ISCSI).checksum(bytes).to_be_bytes().into()),
+    ("CRC64NVME", |bytes| Crc::<u64>::new(&CRC_64_NVME).checksum(bytes).to_be_bytes().into()),
+    ("SHA1", |bytes| digest(&SHA1_FOR_LEGACY_USE_ONLY, bytes).as_ref().into()),
+    ("SHA256", |bytes| digest(&SHA256, bytes).as_ref().into()),
+];
 
 /// An upload whose checksums were verified.
 #[derive(Debug, Clone)]
@@ -23,7 +35,7 @@ impl Payload {
         Self { md5: hex(&Md5::digest(&bytes)), crc32, bytes }
     }
 
-    /// Reads the body of a request, and verifies its MD5 and CRC-32 if they are given.
+    /// Reads the body of a request, and verifies the checksums that it has.
     ///
     /// # Errors
     /// `BadDigest` if a checksum differs; `IncompleteBody` for invalid chunks.
@@ -42,10 +54,13 @@ impl Payload {
             (request.call.body.clone(), Vec::new())
         };
         let payload = Self::of(bytes);
-        let trailer = trailers.iter().find(|(name, _)| name.eq_ignore_ascii_case("x-amz-checksum-crc32"));
-        let crc32 = request.header("x-amz-checksum-crc32").or(trailer.map(|(_, value)| value.as_str()));
-        if crc32.is_some_and(|sent| sent.trim() != payload.crc32) {
-            return Err(bad_digest("CRC32"));
+        for (algorithm, checksum) in CHECKSUMS {
+            let header = format!("x-amz-checksum-{}", algorithm.to_ascii_lowercase());
+            let trailer = trailers.iter().find(|(name, _)| name.eq_ignore_ascii_case(&header));
+            let sent = request.header(&header).or(trailer.map(|(_, value)| value.as_str()));
+            if sent.is_some_and(|sent| sent.trim() != BASE64_STANDARD.encode(checksum(&payload.bytes))) {
+                return Err(bad_digest(algorithm));
+            }
         }
         let md5 = request.header("content-md5").map(|sent| BASE64_STANDARD.decode(sent.trim()));
         match md5 {
