@@ -5,6 +5,7 @@
 //! * [`constants`] computes expressions before their statement is planned.
 //! * `duplicate_columns` allows several columns with the same name.
 //! * `wide_selects` avoids slow planning of SELECTs with hundreds of columns.
+//! * `long_chains` does so for hundreds of conditions or concatenations.
 //! * `interval_literals` gives intervals one of SQL's two types.
 //! * [`nan_texts`] casts the text `NaN` to null, in a load.
 //!
@@ -14,6 +15,7 @@
 pub mod constants;
 pub(crate) mod duplicate_columns;
 mod interval_literals;
+pub(crate) mod long_chains;
 pub mod nan_texts;
 pub mod time_travel;
 mod wide_selects;

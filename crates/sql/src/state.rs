@@ -18,6 +18,7 @@ use crate::limits::schema_limits::{self, CheckedLiterals};
 use crate::limits::values::budget::ValueLimits;
 use crate::limits::values::rules::CheckTableArguments;
 use crate::relation_planner::CheckedRelations;
+use crate::rewrite::long_chains::LongChains;
 use crate::{CATALOG, Dialect, SCHEMA, functions, rules, trino, workarounds};
 
 /// The state of the native dialect, without tables. `builder` and `config` say how queries run.
@@ -30,6 +31,7 @@ pub fn native(builder: SessionStateBuilder, config: SessionConfig, limits: &Valu
             Arc::new(ArrayPlanner(Dialect::Native)),
             Arc::new(ArithmeticPlanner::new(Dialect::Native)),
             Arc::new(CheckedLiterals),
+            Arc::new(LongChains),
         ])
         .with_default_features()
         .with_config(with_options(config));

@@ -446,6 +446,22 @@ async fn a_long_chain_of_operators_computes_from_left_to_right() {
 }
 
 #[tokio::test]
+async fn long_chains_of_conditions_and_texts_keep_their_order_and_their_nulls() {
+    let mut fixture = Fixture::new().await;
+    let rows = "FROM (SELECT nullif(value, 2) AS n FROM range(3)) ORDER BY n";
+    let chain = |operator, term: fn(u32) -> String| (1..=1_000).map(term).collect::<Vec<_>>().join(operator);
+    let any = chain(" OR ", |term| format!("n * {term} = 777"));
+    let all = chain(" AND ", |term| format!("n * {term} <> 777"));
+    let sql = format!("SELECT coalesce(CAST({any} AS int), -1), coalesce(CAST({all} AS int), -1) {rows}");
+    assert_eq!(fixture.sql(&sql).await.expect("rows"), [["0", "1"], ["1", "0"], ["-1", "-1"]]);
+
+    // Numbers too, of which two cannot be concatenated.
+    let text = chain(" || ", |term| if term % 100 > 97 { "n".to_owned() } else { format!("'{term}'") });
+    let expected = chain("", |term| if term % 100 > 97 { "0".to_owned() } else { term.to_string() });
+    assert_eq!(fixture.sql(&format!("SELECT {text} {rows} LIMIT 1")).await.expect("a row"), [[expected]]);
+}
+
+#[tokio::test]
 async fn a_value_that_can_never_fit_is_an_invalid_query() {
     let mut fixture = Fixture::new().await;
     let refused = fixture.sql("SELECT repeat('x', 2000000000 + value) FROM range(2)").await.expect_err("too large");
