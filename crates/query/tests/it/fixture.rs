@@ -140,7 +140,8 @@ impl Fixture {
         let url = format!("file://{}", directory.path().display());
         let warehouse = Arc::new(Warehouse::open(&url, Options::default()).await.expect("a warehouse"));
         let (_, receiver) = watch::channel(Arc::clone(&catalog));
-        let queries = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();
+        let mut queries = tokio::runtime::Builder::new_multi_thread();
+        let queries = queries.worker_threads(2).thread_stack_size(granary_query::STACK_BYTES).enable_all().build();
         let queries = queries.expect("a tokio runtime");
         let settings = Settings { tokio_runtime: Some(queries.handle().clone()), partitions: 2, ..settings };
         let metrics = prometheus::Registry::new();

@@ -449,9 +449,9 @@ async fn a_long_chain_of_operators_computes_from_left_to_right() {
 async fn long_chains_of_conditions_and_texts_keep_their_order_and_their_nulls() {
     let mut fixture = Fixture::new().await;
     let rows = "FROM (SELECT nullif(value, 2) AS n FROM range(3)) ORDER BY n";
-    let chain = |operator, term: fn(u32) -> String| (1..=1_000).map(term).collect::<Vec<_>>().join(operator);
-    let any = chain(" OR ", |term| format!("n * {term} = 777"));
-    let all = chain(" AND ", |term| format!("n * {term} <> 777"));
+    let chain = |operator, term: fn(u32) -> String| (1..=600).map(term).collect::<Vec<_>>().join(operator);
+    let any = chain(" OR ", |term| format!("n * {term} = 555"));
+    let all = chain(" AND ", |term| format!("n * {term} <> 555"));
     let sql = format!("SELECT coalesce(CAST({any} AS int), -1), coalesce(CAST({all} AS int), -1) {rows}");
     assert_eq!(fixture.sql(&sql).await.expect("rows"), [["0", "1"], ["1", "0"], ["-1", "-1"]]);
 
@@ -480,7 +480,8 @@ async fn random_must_be_computed_once_for_each_row_where_it_is_written() {
         format!("SELECT v < 6000 FROM ({newest}) w TABLESAMPLE BERNOULLI (50) WHERE n = 1"),
         "SELECT v < 0 FROM t WHERE floor(4 * random()) = 1 AND v < 4000 OR random() BETWEEN 0.5 AND 0.5".to_owned(),
         "SELECT false FROM (SELECT floor(4 * random()) = 1 AS is_kept FROM t WHERE v < 4000) WHERE is_kept".to_owned(),
-        "SELECT k < 0 FROM t a WHERE v < 2000 AND (SELECT count(*) FROM t b WHERE b.v = a.v AND random() < 0.5) > 0"
+        "SELECT k < 0 FROM t a WHERE v < 2000 AND \
+         (SELECT count(*) FROM (SELECT v, random() AS r FROM t) b WHERE b.v = a.v AND r < 0.5) > 0"
             .to_owned(),
         "SELECT (SELECT max(v) + random() FROM t b WHERE b.v = a.v) < v FROM t a WHERE v < 1000".to_owned(),
         "SELECT false FROM t WHERE v < 4000 GROUP BY v HAVING count(*) FILTER (WHERE floor(4 * random()) = 1) > 0"

@@ -36,6 +36,8 @@ async fn set_commit_time(fixture: &Fixture, version: i64, time_ms: i64) {
     let (first, rest) = text.split_once('\n').expect("several actions");
     let mut info: serde_json::Value = serde_json::from_str(first).expect("JSON");
     *info.pointer_mut("/commitInfo/timestamp").expect("a time") = time_ms.into();
+    // Like a commit of another writer, it then has no checksum.
+    info["commitInfo"].as_object_mut().expect("an object").shift_remove("granary.crc32");
     std::fs::write(file, format!("{info}\n{rest}")).expect("written");
 }
 
