@@ -112,7 +112,7 @@ mod tests {
     fn request(method: &str, headers: &[(&str, &str)]) -> Parts {
         let request = headers
             .iter()
-            .fold(http::Request::builder().method(method), |all, (name, value)| all.header(*name, *value));
+            .fold(http::Request::builder().method(method), |all, (name, value)| all.header(*name, value.as_bytes()));
         request.body(()).expect("a request").into_parts().0
     }
 
