@@ -242,7 +242,7 @@ impl Group {
                 last_heartbeat,
             };
             let group = Self { inner: Arc::new(inner) };
-            group.campaign_after_restart();
+            group.elect_after_restart().await;
             group.background().spawn_until_shutdown("raft log compaction", group.clone().run_compaction());
             Ok(group)
         })

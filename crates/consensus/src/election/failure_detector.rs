@@ -172,10 +172,7 @@ impl LeaderFailureDetector {
         }
         self.network.stats.leader_failures.add(1);
         self.last_heartbeat.end_lease();
-        // For a follower, a transfer to another replica only means that the lease has ended.
-        let lease_end = TransferLeaderRequest::new(vote, leader, None);
-        // These calls fail if the group has stopped, and then this task ends too.
-        let _ = self.raft.handle_transfer_leader(lease_end).await;
+        end_raft_lease(&self.raft, vote).await;
         self.runtime.sleep(self.campaign_delay(leader)).await;
         // If this replica has voted for a successor in the meantime, another election would depose that one.
         if self.raft.with_raft_state(|state| *state.vote_ref()).await.is_ok_and(|now| now == vote) {
@@ -190,6 +187,12 @@ impl LeaderFailureDetector {
         let first = metrics.borrow_watched().membership_config.voter_ids().filter(|voter| *voter != leader).max();
         if first == Some(self.network.spec.replica.0) { self.heartbeat_interval / 15 } else { self.heartbeat_interval }
     }
+}
+
+/// Ends the lease that openraft grants to another replica, which leads with `vote`. Does nothing if the group has stopped.
+pub(crate) async fn end_raft_lease(raft: &Raft, vote: Vote) {
+    // For a follower, a transfer to another replica only means that the lease has ended.
+    let _ = raft.handle_transfer_leader(TransferLeaderRequest::new(vote, vote.leader_id.node_id, None)).await;
 }
 
 /// Whether nothing listens at the leader's address, or something that does not host the replica.

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use super::Group;
+use crate::election::failure_detector::end_raft_lease;
 use crate::type_config::Vote;
 
 /// The pause after a campaign grows by this much each time. After the last one, the election timeout takes over.
@@ -12,9 +13,16 @@ const CAMPAIGNS_MAX: u32 = 6;
 impl Group {
     /// A replica that voted for itself before it stopped campaigns as soon as it has passed the startup check. The pre-vote
     /// keeps it from disturbing a successor.
-    pub(super) fn campaign_after_restart(&self) {
-        if let Some(vote) = self.vote().filter(|vote| vote.leader_id.node_id == self.spec().replica.0) {
-            self.background().spawn_until_shutdown("raft campaign", self.clone().campaign_while(vote));
+    ///
+    /// The others must be free to vote. openraft begins with a whole lease for their last leader, for the sake of reads
+    /// that Granary does not make.
+    pub(super) async fn elect_after_restart(&self) {
+        match self.vote() {
+            Some(vote) if vote.leader_id.node_id == self.spec().replica.0 => {
+                self.background().spawn_until_shutdown("raft campaign", self.clone().campaign_while(vote));
+            }
+            Some(vote) => end_raft_lease(self.raft(), vote).await,
+            None => {}
         }
     }
 
