@@ -235,8 +235,8 @@ def test_feasts_grpc_client_is_answered_as_by_feast(stores):
     of_type, compared = {"driver_id": int, "customer_id": str}, 0
     for _, body in READS:
         theirs, ours = over_grpc(rpc, GrpcFeatureServerStub, body), over_grpc(granary, ServingServiceStub, body)
-        # Feast's gRPC server does not convert keys, and fails for one that is not needed.
-        keys = [(key, value) for key, values in body["entities"].items() for value in values]
+        # Feast's gRPC server does not convert keys.
+        keys = [(key, value) for key, values in body["entities"].items() for value in values if key in of_type]
         if isinstance(theirs, grpc.StatusCode) or any(type(value) is not of_type[key] for key, value in keys):
             continue
         compared += 1
@@ -277,12 +277,12 @@ def test_feasts_sdk_reads_and_writes_here(stores):
 
 
 def test_expired_features_are_not_returned(stores):
-    """Feast's Python server returns them, because it ignores the view's time to live."""
+    """Feast's Python server returns them, and only changes their status."""
     granary, _, http, _ = stores
     for address in (granary, http):
         assert over_http(address, *write("driver_ratings", driver_id=[66], rating=[1.5], trips=[3], event_timestamp=[THEN]))[0] == 200
     expired = [over_http(address, *get("driver_ratings:rating", driver_id=[66]))[1]["results"][1] for address in (granary, http)]
-    assert [(told["values"], told["statuses"]) for told in expired] == [([None], ["OUTSIDE_MAX_AGE"]), ([1.5], ["PRESENT"])]
+    assert [(told["values"], told["statuses"]) for told in expired] == [([None], ["OUTSIDE_MAX_AGE"]), ([1.5], ["OUTSIDE_MAX_AGE"])]
 
 
 def test_health(stores):
