@@ -87,7 +87,7 @@ impl FileImporter {
         let mut state = ScanState::default();
         let channels =
             ChannelPool::new(&self.runtime, granary_transport::Settings::default(), own_cluster(&self.catalog));
-        for round in 0_usize.. {
+        for round in 0..usize::MAX {
             self.runtime.sleep(self.interval).await;
             let catalog = self.catalog.borrow().clone();
             let groups: Vec<Arc<FeatureGroup>> =

@@ -71,7 +71,7 @@ impl TableMaintainer {
         if self.settings.maintenance_interval == Duration::ZERO {
             return future::pending().await;
         }
-        for round in 0.. {
+        for round in 0..u64::MAX {
             let next_round = self.runtime.instant() + self.settings.maintenance_interval;
             while self.runtime.instant() < next_round
                 && let Ok(due) = tokio::time::timeout_at(next_round, self.trigger.due_groups()).await

@@ -185,7 +185,7 @@ impl Compactor {
     async fn run_rounds(&mut self) {
         let (mut is_busy, mut catalog_version) = (true, None);
         let mut is_flush_requested = false;
-        for round in 0.. {
+        for round in 0..usize::MAX {
             let catalog = self.catalog.borrow_and_update().clone();
             self.update_consumers(&catalog);
             if catalog_version.replace(catalog.version) != Some(catalog.version) {

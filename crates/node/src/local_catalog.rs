@@ -198,7 +198,7 @@ impl LocalCatalog {
     /// Fetches the catalog from other nodes while no heartbeats arrive: the meta group has no leader, this node is cut
     /// off from it, or the cluster has forgotten this node.
     pub(crate) async fn fetch_without_heartbeats(&self, cluster: ClusterId) {
-        for attempt in 0.. {
+        for attempt in 0..usize::MAX {
             if self.meta_leader().is_none()
                 && let Ok(Some(catalog)) = timeout(FETCH_TIMEOUT, self.fetch(attempt)).await
             {

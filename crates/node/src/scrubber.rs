@@ -11,7 +11,7 @@ use crate::replica::registry::Replicas;
 pub(crate) fn start(runtime: &Runtime, replicas: Arc<Replicas>, interval: Duration) {
     let background = runtime.background();
     runtime.spawn_until_shutdown("scrubber", async move {
-        for turn in 0_usize.. {
+        for turn in 0..usize::MAX {
             background.sleep(interval / replicas.all().len().max(1) as u32).await;
             let store = {
                 let all = replicas.all();

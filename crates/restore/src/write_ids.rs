@@ -26,7 +26,7 @@ impl WriteIds {
     /// The newest ids of one of so many old shards.
     pub(crate) fn of_shard(wire: &[u8], shards: usize) -> Self {
         let decode = |mut id: &[u8]| WriteId { key: id.get_u128(), content_hash: id.get_u64(), stamp: id.get_u64() };
-        let mut ids = Self(wire.chunks_exact(WIRE_LEN).map(decode).collect());
+        let mut ids = Self(wire.as_chunks::<WIRE_LEN>().0.iter().map(|id| decode(id)).collect());
         let retried_from = ids.last_stamp().saturating_sub(ROUTER_RETRY_NANOS);
         ids.0.retain(|id| id.content_hash != 0 || id.stamp >= retried_from);
         ids.newest(shards)

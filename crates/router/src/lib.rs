@@ -174,7 +174,7 @@ impl Router {
         const CHECKS_PER_PROBE: u64 = 3;
         let ((sender, is_cut_off), context) = (watch::channel(false), Arc::clone(&self.context));
         self.context.runtime.spawn_until_shutdown("reach", async move {
-            for check in 0_u64.. {
+            for check in 0..u64::MAX {
                 if check % CHECKS_PER_PROBE == 0 {
                     context.replicas.probe_nodes();
                 }

@@ -112,7 +112,7 @@ impl Session {
         if !is_valid {
             return Err(invalid());
         }
-        let indexes = entries.chunks_exact(ENTRY_LEN).map(|entry| {
+        let indexes = entries.as_chunks::<ENTRY_LEN>().0.iter().map(|entry| {
             let (shard, index) = entry.split_first_chunk::<4>().expect("an entry has 12 bytes");
             let index = u64::from_be_bytes(index.try_into().expect("8 bytes follow the shard"));
             (ShardId(u32::from_be_bytes(*shard)), index)

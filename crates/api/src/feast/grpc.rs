@@ -151,9 +151,7 @@ fn vector(column: &Column, kind: FeastType, read: &FeatureColumns) -> FeatureVec
     };
     let values = values.into_iter().enumerate();
     FeatureVector {
-        values: values
-            .map(|(entity, val)| WireValue { val: Some(val).filter(|_| column.present.get(entity)) })
-            .collect(),
+        values: values.map(|(entity, val)| WireValue { val: column.present.get(entity).then_some(val) }).collect(),
         statuses: statuses(read, Some(&column.present)).map(Into::into).collect(),
         event_timestamps: read.event_times.iter().map(|time| time.map_or_else(Timestamp::default, timestamp)).collect(),
     }

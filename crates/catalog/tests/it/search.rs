@@ -261,7 +261,7 @@ fn errors_name_the_mistake_in_a_search() {
         (many, "20"),
         (wide, "400"),
     ] {
-        let error = groups(expression.clone()).expect_err(says);
+        let error = groups(expression).expect_err(says);
         assert_eq!(error.kind, ErrorKind::Invalid);
         assert!(error.message.contains(says), "{says}: {error}");
     }

@@ -15,7 +15,7 @@ use granary_types::Error;
 use super::{BATCH_ROWS, COLUMNS_MAX, RECORD_BYTES_MAX, Rows, error_in_line};
 
 /// The first of these that the header has outside of quotes separates the fields.
-const DELIMITERS: [u8; 4] = [b',', b'\t', b';', b'|'];
+const DELIMITERS: [u8; 4] = *b",\t;|";
 /// How far the parser reads ahead to find the dialect.
 const LOOK_AHEAD_BYTES: usize = 16 << 20;
 

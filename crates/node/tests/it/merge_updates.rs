@@ -73,7 +73,7 @@ async fn check_events(cluster: &Cluster, record: &str, count: u16) {
             assert!(before.is_subset(&now) && now.len() == before.len() + 1, "{before:?} then {now:?}");
         }
         before = Some(now);
-        *ids.entry(write.id.clone()).or_insert(0) += 1;
+        *ids.entry(write.id).or_insert(0) += 1;
     }
     assert!(ids.values().all(|count| *count == 1), "each once");
     assert_eq!(before, Some((0..=count).collect()));
@@ -141,7 +141,7 @@ async fn updates_succeed_during_puts_to_the_same_record() {
     for worker in 0..8_u128 {
         let puts = puts.clone();
         busy.spawn(async move {
-            for number in 0_u128.. {
+            for number in 0..u128::MAX {
                 puts.write(&[put_row(WriteId((worker + 1) << 64 | number).0, "r")]).await;
             }
         });

@@ -39,7 +39,7 @@ async fn leader_whose_log_does_not_sync_transfers_leadership() {
     clients.write(&[put(0, "r", 0)]).await;
     disks[leader].hangs.store(true, Ordering::SeqCst);
     let writing = tokio::spawn(async move {
-        for id in 1_u32.. {
+        for id in 1..u32::MAX {
             clients.write(&[put(id.into(), "r", id.into())]).await;
         }
     });

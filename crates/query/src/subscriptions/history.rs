@@ -144,7 +144,7 @@ fn stamp() -> Expr {
 
 /// Whether a row is an event after the position. The rows of loads and imports have no sequence number.
 fn is_unsent(position: &Position) -> Result<Expr, Error> {
-    let others_until = Some(position.others_until).filter(|_| position.lacks_closed_streams());
+    let others_until = position.lacks_closed_streams().then_some(position.others_until);
     let of_others = others_until.map_or_else(|| lit(false), |until| stamp().gt(lit(until.cast_signed())));
     let (streams, conditions) = position
         .streams
