@@ -38,7 +38,7 @@ pub enum RevertTarget {
     },
     /// Replaces the online version, also by an older one, and adds the marker of this restore to the history.
     Online {
-        /// [`OnlineState::changed_at`], which must still hold.
+        /// [`crate::OnlineState::changed_at`], which must still hold.
         changed_at: WriteStamp,
         /// The stamp of the event whose version the record gets.
         origin: WriteStamp,
@@ -47,7 +47,7 @@ pub enum RevertTarget {
     },
     /// Removes a hard delete from the online record, which keeps its version. Adds nothing to the history.
     DropDelete {
-        /// [`OnlineState::changed_at`], which must still hold.
+        /// [`crate::OnlineState::changed_at`], which must still hold.
         changed_at: WriteStamp,
         /// The stamp of the hard delete to remove.
         dropped: WriteStamp,
