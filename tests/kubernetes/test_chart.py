@@ -56,7 +56,7 @@ def restoring():
 def upgrade(tmp_path):
     """Renders revision 2 with a copy of the chart whose `lookup` finds the given objects."""
     chart = shutil.copytree(CHART, tmp_path / "chart")
-    lookup = r'lookup "\S+" "(\w+)" \$?\.Release\.Namespace (\([^()]*\)|[$.\w]+)'
+    lookup = r'lookup "\S+" "(\w+)" \$?\.Release\.Namespace (\((?:[^()]|\([^()]*\))*\)|[$.\w]+)'
     for file in (chart / "templates").iterdir():
         text = re.sub(lookup, r'dig (print "\1/" \2) dict ($.Files.Get "installed" | fromJson)', file.read_text())
         file.write_text(re.sub(r"\$?\.Release\.Revision", "2", text))
