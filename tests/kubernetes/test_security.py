@@ -1,12 +1,9 @@
 """A release with TLS, tokens of service accounts, and zones; a key that is added later."""
 
 import base64
-import http.client
 import json
 import subprocess
 import time
-
-import pytest
 
 from chart import CERT_MANAGER, render
 from cluster import wait_until
@@ -74,8 +71,7 @@ def test_by_default_no_port_takes_plain_text(release):
     granary.helm("test", "granary")
     pods = [granary.pods(role)[0] for role in ["node", "router", "compactor", "query", "controller"]]
     for pod in pods:
-        with pytest.raises((OSError, http.client.HTTPException)):
-            granary.http_get(pod, "livez")
+        assert granary.http_get(pod, "livez") == (400, "this port needs TLS: use https://\n")
     granary.trust_the_charts_root()
     assert all(map(granary.metrics, pods))
     ids = granary.pod_ids("router")
