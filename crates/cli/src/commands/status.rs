@@ -2,6 +2,7 @@
 
 use clap::Args;
 use granary_proto::internal::ReplicaStatus;
+use granary_server::cluster::diagnosis::Problem;
 use granary_server::cluster::{ClusterState, NodeReport, NodeStatus, STATUS_TIMEOUT};
 use granary_server::config::Config;
 use granary_types::{Error, ErrorKind};
@@ -66,12 +67,20 @@ fn problems_text(state: &ClusterState) -> String {
     if problems.is_empty() {
         return "no problems\n\n".to_owned();
     }
-    let lines = problems.iter().take(PROBLEMS_SHOWN_MAX);
-    let mut text: String = lines.map(|problem| format!("PROBLEM: {}\n  {}\n", problem.what, problem.action)).collect();
+    let mut text = with_advice(&problems[..problems.len().min(PROBLEMS_SHOWN_MAX)]);
     if problems.len() > PROBLEMS_SHOWN_MAX {
         text += &format!("and {} more, which --output json lists\n", problems.len() - PROBLEMS_SHOWN_MAX);
     }
     text + "\n"
+}
+
+/// Problems in a row with the same advice, such as those of several shards, get it once.
+fn with_advice(problems: &[Problem]) -> String {
+    let paragraph = |alike: &[Problem]| {
+        let lines: String = alike.iter().map(|problem| format!("PROBLEM: {}\n", problem.what)).collect();
+        format!("{lines}  {}\n", alike[0].action)
+    };
+    problems.chunk_by(|one, next| one.action == next.action).map(paragraph).collect()
 }
 
 fn text(state: &ClusterState) -> String {
@@ -218,4 +227,16 @@ fn to_json(state: &ClusterState) -> serde_json::Value {
         "history_lag_ms": state.history_lag_ms(),
         "backup_age_ms": state.backup().map(|report| report.age_ms),
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn advice_follows_the_last_problem_that_it_is_for() {
+        let problem = |(what, action): (&str, &str)| Problem { what: what.to_owned(), action: action.to_owned() };
+        let problems = [("shard 1", "start it"), ("shard 2", "start it"), ("backup", "wait")].map(problem);
+        assert_eq!(with_advice(&problems), "PROBLEM: shard 1\nPROBLEM: shard 2\n  start it\nPROBLEM: backup\n  wait\n");
+    }
 }
