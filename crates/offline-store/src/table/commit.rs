@@ -61,8 +61,11 @@ impl OfflineTable {
         Box::pin(async move {
             let attempts = self.warehouse.settings().commit_attempts_max;
             let streams: Vec<StreamId> = moves.iter().map(|offset| offset.stream).collect();
-            for _ in 0..attempts {
-                if let Some(outcome) = check_offsets(&self.offsets(&streams).await?, moves)
+            // A commit lists the log itself, and is made only directly after the loaded version.
+            let fits_loaded = check_offsets(&self.loaded_offsets(&streams).await?, moves).is_none();
+            for attempt in 0..attempts {
+                if (attempt > 0 || !fits_loaded)
+                    && let Some(outcome) = check_offsets(&self.offsets(&streams).await?, moves)
                     && !is_planted(Mutant::CommitsBlindly)
                 {
                     return Ok(outcome);
