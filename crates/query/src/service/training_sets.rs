@@ -2,6 +2,7 @@
 
 mod audit;
 mod baselines;
+mod document;
 pub(super) mod saved;
 
 use std::sync::Arc;

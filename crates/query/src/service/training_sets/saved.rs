@@ -27,6 +27,7 @@ use object_store::{ObjectStoreExt, PutMode};
 use prost::Message;
 
 use super::audit::SetAudit;
+use super::document;
 use crate::Error;
 use crate::joins::JoinPlan;
 use crate::service::{Inner, QueryFuture, ResponseSender};
@@ -135,7 +136,7 @@ impl Inner {
         set.labels_crc32 = Some(labels.upload(&*store, &self.labels_path(&set)?).await?);
         let unpinned = SavedTrainingSet { rows, pinned: false, ..set.clone() };
         let path = self.set_path(&set.name)?;
-        match store.put_opts(&path, unpinned.encode_to_vec().into(), PutMode::Create.into()).await {
+        match store.put_opts(&path, document::encode(&unpinned).into(), PutMode::Create.into()).await {
             Ok(_) => {}
             Err(object_store::Error::AlreadyExists { .. }) => {
                 let existing = self.read_document(&path).await?.ok_or_else(|| no_such_set(&set.name))?;
@@ -286,7 +287,7 @@ impl Inner {
         sets.retain(|set| set.labels != ERASED_LABELS && is_affected(set));
         for set in &mut sets {
             ERASED_LABELS.clone_into(&mut set.labels);
-            self.warehouse.object_store().put(&self.set_path(&set.name)?, set.encode_to_vec().into()).await?;
+            self.warehouse.object_store().put(&self.set_path(&set.name)?, document::encode(&set).into()).await?;
         }
         Ok(sets.len() as u64)
     }
@@ -393,7 +394,7 @@ impl Inner {
     async fn set_pinned(&self, set: SavedTrainingSet, pinned: bool) -> Result<SavedTrainingSet, Error> {
         let (set, store) = (SavedTrainingSet { pinned, ..set }, self.warehouse.object_store());
         let write =
-            async || store.put(&self.set_path(&set.name)?, set.encode_to_vec().into()).await.map_err(Error::from);
+            async || store.put(&self.set_path(&set.name)?, document::encode(&set).into()).await.map_err(Error::from);
         if !pinned {
             write().await?;
         }
@@ -485,8 +486,13 @@ impl Inner {
             Err(object_store::Error::NotFound { .. }) => return Ok(None),
             found => found?.bytes().await?,
         };
-        let damaged = |error| ApiError::new(ErrorKind::Corrupt, format!("decode training set: {error} path={path}"));
-        Ok(Some(SavedTrainingSet::decode(bytes).map_err(damaged)?))
+        let damaged = || {
+            ApiError::new(
+                ErrorKind::Corrupt,
+                format!("a saved training set is damaged: restore or remove it path={path}"),
+            )
+        };
+        Ok(Some(document::decode(&bytes).ok_or_else(damaged)?))
     }
 
     async fn set_paths(&self) -> Result<Vec<Path>, Error> {
