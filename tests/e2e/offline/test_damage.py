@@ -112,11 +112,14 @@ def test_damage_gets_into_no_other_table_or_training_set(server, tmp_path):
     (stored,) = server.data_dir.rglob("labels/*.arrows")
     flip(stored, stored.read_bytes().index(bytes(range(8, 0, -1))))
     assert stored.name in server.run("training-set", "rebuild", "set").stderr
+    (definition,) = server.data_dir.rglob("training-sets/set.pb")
+    flip(definition, definition.read_bytes().index(b"cut"))
+    assert definition.name in server.run("training-set", "rebuild", "set").stderr
     flip(path, path.stat().st_size // 2)
     assert path.name in server.run("load", "copy", server.table, "--select=id, at, n").stderr
 
 
-def test_a_rewrite_does_not_hide_damage_in_an_imported_file(server):
+def test_a_damaged_imported_file_is_neither_rewritten_nor_read_once_it_is_found(server):
     path, number = server.table / "mine.parquet", 0x0102030405060708
     pq.write_table(
         pa.table({"id": ["x"], "at": [datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)], "n": [number]}),
@@ -126,12 +129,21 @@ def test_a_rewrite_does_not_hide_damage_in_an_imported_file(server):
     server.stop()
     server.start("--set=compactor.external_files_scan_interval=200ms")
     wait_until(lambda: server.granary("offline", "status", "g")["tables"][0]["imported_files"], 60, "the import")
-    with paused(server):
-        before = path.stat()
-        flip(path, path.read_bytes().index(bytes(range(8, 0, -1))))
-        os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+    before, at = path.stat(), path.read_bytes().index(bytes(range(8, 0, -1)))
+
+    def flip_unseen():
+        with paused(server):
+            flip(path, at)
+            os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
+
+    flip_unseen()
     assert "mine.parquet" in server.run("offline", "optimize", "g").stderr
     assert damaged_files(server) == ["mine.parquet"]
+    query = ["sql", "SELECT n FROM g WHERE id = 'x'"]
+    refusal = server.run(*query).stderr
+    assert "is damaged" in refusal and "mine.parquet" in refusal
+    flip_unseen()
+    assert server.rows(*query) == [{"n": number}]
 
 
 def test_all_files_are_private_also_those_that_were_not(server):

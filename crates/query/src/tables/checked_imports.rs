@@ -3,6 +3,7 @@
 //! * A file that was overwritten with the same size would be read with the statistics and the cached footer of its old content. So each
 //!   read of an imported file is checked, also while the query runs. A file that the query skips needs no check, because it is skipped
 //!   for the content that the table's version has.
+//! * A file that a scrub has found damaged is refused.
 //! * If another Delta writer has mixed several imports into one file, the write times and expiries of its rows are not known. So a scan
 //!   that needs them is refused.
 
@@ -28,6 +29,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::metrics::ExecutionPlanMetricsSet;
 use futures::future::BoxFuture;
 use granary_offline_store::{ImportedContent, OfflineTable};
+use granary_types::damage;
 use object_store::path::Path;
 
 use super::FILE;
@@ -67,10 +69,11 @@ impl CheckedImports {
         }
     }
 
-    fn with_checked_readers(&self, scan: &DataSourceExec) -> Option<Arc<dyn ExecutionPlan>> {
+    fn with_checked_readers(&self, scan: &DataSourceExec, damaged: &[Path]) -> Option<Arc<dyn ExecutionPlan>> {
         let (config, source) = scan.downcast_to_file_source::<ParquetSource>()?;
         let factory = Arc::clone(source.parquet_file_reader_factory()?);
-        let factory = Arc::new(CheckedReaderFactory { factory, contents: Arc::clone(&self.contents) });
+        let factory =
+            Arc::new(CheckedReaderFactory { factory, contents: Arc::clone(&self.contents), damaged: damaged.to_vec() });
         let source = Arc::new(source.clone().with_parquet_file_reader_factory(factory));
         let config = FileScanConfigBuilder::from(config.clone()).with_source(source).build();
         Some(Arc::new(scan.clone().with_data_source(Arc::new(config))))
@@ -90,8 +93,12 @@ impl CheckedImports {
             if plan.schema().index_of(FILE).is_ok() || filters.iter().any(|it| it.column_refs().iter().any(is_file)) {
                 self.table.check_import_stamps().await.map_err(Error::from)?;
             }
+            let damaged = match self.contents.is_empty() {
+                true => Vec::new(),
+                false => self.table.damaged_imports().await.map_err(Error::from)?,
+            };
             let rewrite = |node: Arc<dyn ExecutionPlan>| {
-                let checked = node.downcast_ref().and_then(|scan| self.with_checked_readers(scan));
+                let checked = node.downcast_ref().and_then(|scan| self.with_checked_readers(scan, &damaged));
                 Ok(checked.map_or(Transformed::no(node), Transformed::yes))
             };
             Ok(plan.transform_up(rewrite)?.data)
@@ -123,6 +130,8 @@ impl TableProvider for CheckedImports {
 struct CheckedReaderFactory {
     factory: Arc<dyn ParquetFileReaderFactory>,
     contents: Arc<HashMap<Path, ImportedContent>>,
+    /// Paths below the table.
+    damaged: Vec<Path>,
 }
 
 impl ParquetFileReaderFactory for CheckedReaderFactory {
@@ -134,6 +143,9 @@ impl ParquetFileReaderFactory for CheckedReaderFactory {
         metrics: &ExecutionPlanMetricsSet,
     ) -> Result<Box<dyn AsyncFileReader + Send>> {
         let content = self.contents.get(&file.object_meta.location).cloned();
+        if content.as_ref().is_some_and(|it| self.damaged.contains(it.path())) {
+            return Err(DataFusionError::External(damage::sentence(file.object_meta.location.as_ref()).into()));
+        }
         let reader = self.factory.create_reader(partition_index, file, metadata_size_hint, metrics)?;
         Ok(match content {
             Some(content) => Box::new(CheckedReader { reader, content }),
