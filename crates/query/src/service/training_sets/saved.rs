@@ -287,7 +287,7 @@ impl Inner {
         sets.retain(|set| set.labels != ERASED_LABELS && is_affected(set));
         for set in &mut sets {
             ERASED_LABELS.clone_into(&mut set.labels);
-            self.warehouse.object_store().put(&self.set_path(&set.name)?, document::encode(&set).into()).await?;
+            self.warehouse.object_store().put(&self.set_path(&set.name)?, document::encode(set).into()).await?;
         }
         Ok(sets.len() as u64)
     }
