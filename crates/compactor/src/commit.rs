@@ -11,7 +11,7 @@ use crate::audit::{check_history, open_existing};
 use crate::failpoint::Failpoint;
 use crate::maintenance::OptimizeTrigger;
 use crate::metrics::{Metrics, RowTimes};
-use crate::tables::refreshed;
+use crate::tables::brought_up_to_date;
 use crate::turns::FlushCounts;
 use crate::{Error, Settings};
 
@@ -71,7 +71,11 @@ impl TableWriter {
         let group = batch.group.id;
         let failed = |source| Error::Table { group, source };
         let runtime = &self.runtime;
-        let mut table = match runtime.run_outside_simulation(refreshed(table)).await.map_err(failed)? {
+        let mut table = match runtime
+            .run_outside_simulation(brought_up_to_date(table, OfflineTable::follow_flushes))
+            .await
+            .map_err(failed)?
+        {
             Some(table) => table,
             // A table that existed must not start again empty.
             None if batch.trim_points.is_empty() => {
@@ -93,6 +97,7 @@ impl TableWriter {
             self.commit(&mut table, rows, &offset_moves(&committed, &last_events)).await?;
         }
         self.settings.reached(Failpoint::Committed).await;
+        runtime.run_outside_simulation(table.follow_flushes()).await.map_err(failed)?;
         let offsets = runtime.run_outside_simulation(table.durable_offsets(&streams)).await.map_err(failed)?;
         for (stream, events) in last_events {
             let offset = offsets[&stream];

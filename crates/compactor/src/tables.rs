@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
+use futures::future::BoxFuture;
 use granary_catalog::CatalogView;
 use granary_offline_store::OfflineTable;
 use granary_types::{FeatureGroup, FeatureGroupId, damage, with_causes};
@@ -65,8 +66,16 @@ impl Tables {
 pub(crate) async fn refreshed(
     table: Option<OfflineTable>,
 ) -> Result<Option<OfflineTable>, granary_offline_store::Error> {
+    brought_up_to_date(table, OfflineTable::refresh).await
+}
+
+/// As [`refreshed`], by `update`.
+pub(crate) async fn brought_up_to_date(
+    table: Option<OfflineTable>,
+    update: fn(&mut OfflineTable) -> BoxFuture<'_, Result<(), granary_offline_store::Error>>,
+) -> Result<Option<OfflineTable>, granary_offline_store::Error> {
     let Some(mut table) = table else { return Ok(None) };
-    match table.refresh().await {
+    match update(&mut table).await {
         Err(granary_offline_store::Error::LogReplaced { .. }) => Ok(None),
         refreshed => refreshed.map(|()| Some(table)),
     }

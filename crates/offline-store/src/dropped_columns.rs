@@ -113,7 +113,7 @@ impl OfflineTable {
     /// [`Error::Table`], [`Error::ObjectStore`], [`Error::Parquet`].
     pub fn plan_clearing<'a>(&'a self, clean: &'a mut HashSet<String>) -> BoxFuture<'a, Result<OptimizePlan, Error>> {
         Box::pin(async move {
-            let (store, obsolete, mut files) = (&self.delta.object_store(), &self.obsolete_columns()?, self.files()?);
+            let (store, obsolete, mut files) = (&self.file_store()?, &self.obsolete_columns()?, self.files()?);
             files.retain(|file| !obsolete.is_empty() && !clean.contains(&file.path));
             let judge = |file: TableFile| async move {
                 // A file that is missing makes its rewrite fail.

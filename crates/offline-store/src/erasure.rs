@@ -248,7 +248,7 @@ impl OfflineTable {
 
     /// Counts the erased rows in a file. `None` if it does not exist.
     async fn search(&self, path: &Path, records: &Arc<ErasedRecords>) -> Result<Option<Matches>, Error> {
-        let store = self.delta.object_store();
+        let store = self.file_store()?;
         let identifier = self.group.record_identifier_feature().name.as_str();
         let opened = open_committed(&store, path).await?;
         let Some((meta, footer)) = opened.filter(|(_, footer)| footer.schema().index_of(identifier).is_ok()) else {

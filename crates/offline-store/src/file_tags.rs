@@ -29,7 +29,7 @@ const LATEST_WRITE_STAMP: &str = "granary.latestWriteStamp";
 const LATEST_IMPORT: &str = "granary.latestImport";
 /// The time to live of the group when an external file became part of the table, in seconds; 0 for none.
 const TTL_SECONDS: &str = "granary.ttlSeconds";
-/// The checksums of an imported file's content, and of the ETag that the file had when it was last read.
+/// The checksums of an external file's content, and of the ETag that the file had when it was last read.
 const CONTENT_CRC32: &str = "granary.contentCrc32";
 const E_TAG_CRC32: &str = "granary.eTagCrc32";
 /// The parts of [`Markers`]. The first is 0 or 1, and is missing if the markers are not known.
@@ -48,7 +48,7 @@ pub(crate) struct FileTags {
     pub(crate) latest_import: Option<WriteStamp>,
     /// For external files: the time to live of their rows, where 0 is none.
     pub(crate) ttl_seconds: Option<u64>,
-    /// For imported files: the checksums that tell whether the file was overwritten.
+    /// For files of other programs: the checksums that tell whether the file was overwritten or damaged.
     pub(crate) content_crc32: Option<u32>,
     pub(crate) e_tag_crc32: Option<u32>,
     /// Not for imported files, which have no markers.

@@ -18,7 +18,7 @@ use crate::data_skipping::{PROPERTY, Statistics, column_list, covers, indexed_co
 use crate::file_tags::{FileTags, latest_stamp_of, modified_at};
 use crate::markers::Markers;
 use crate::parquet_file::is_written_by_granary;
-use crate::parquet_reader::{open_committed, read_columns};
+use crate::parquet_reader::{ReadError, content_crc32, open_committed, read_columns};
 use crate::schema::EVENT_TIME;
 use crate::{Error, OfflineTable};
 
@@ -75,7 +75,7 @@ impl OfflineTable {
             lacking.push(file);
         }
         let chosen = if lacking.len() <= FILES_MAX { lacking } else { without_time };
-        let (store, group) = (self.delta.object_store(), self.group.clone());
+        let (store, group) = (self.file_store()?, self.group.clone());
         let reads = chosen.into_iter().take(FILES_MAX).map(|file| {
             let (store, group, stamp) = (store.clone(), group.clone(), stamps.get(&*file.path()).copied());
             async move { Ok::<_, Error>((file.path().into_owned(), measure(&store, &file, &group, stamp).await?)) }
@@ -177,6 +177,13 @@ async fn measure(
     let Some((meta, footer)) = open_committed(store, &file.object_store_path()).await? else { return Ok(None) };
     let (is_own, tags) = (is_written_by_granary(footer.metadata()), FileTags::of(file));
     let (stats, latest_stamp) = (parse(file.stats().as_deref()), latest_stamp_of(&footer)?);
+    let content_crc32 = match tags.latest_stamp {
+        Some(_) => tags.content_crc32,
+        None => match content_crc32(store, &meta).await {
+            Err(ReadError::Store(error)) => return Err(error),
+            crc32 => crc32.ok(),
+        },
+    };
     let tags = match tags {
         FileTags { latest_stamp: Some(_), .. } => tags,
         _ if is_own => FileTags { latest_stamp: Some(latest_stamp), ..tags },
@@ -187,7 +194,7 @@ async fn measure(
         Err(ParquetError::External(error)) => return Err(ParquetError::External(error).into()),
         markers => markers.ok(),
     };
-    let tags = FileTags { ttl_seconds: ttl_seconds.filter(|_| !is_own), markers, ..tags };
+    let tags = FileTags { ttl_seconds: ttl_seconds.filter(|_| !is_own), content_crc32, markers, ..tags };
     if indexed_columns(group).iter().all(|(column, _)| covers(&stats, column)) {
         return Ok(Some(FileStatistics { size: file.size(), stats: file.stats().unwrap_or_default(), tags }));
     }

@@ -123,7 +123,7 @@ impl OfflineTable {
         rows: Option<&'a [usize]>,
     ) -> BoxFuture<'a, Result<BoxStream<'static, Result<RecordBatch, Error>>, Error>> {
         Box::pin(async move {
-            let store = self.delta.object_store();
+            let store = self.file_store()?;
             let opened = open_committed(&store, &file.location).await?;
             let (meta, footer) = opened.ok_or_else(|| Error::FileMissing { path: file.location.to_string() })?;
             let mut names: Vec<String> =

@@ -211,7 +211,7 @@ impl OfflineTable {
 
     /// Extends the table's [`RemovedHistory`] by files that are about to be removed.
     async fn note_removal(&mut self, files: &[TableFile]) -> Result<(), Error> {
-        let (store, mut removed) = (self.delta.object_store(), RemovedHistory::NONE);
+        let (store, mut removed) = (self.file_store()?, RemovedHistory::NONE);
         for file in files {
             let opened = open_committed(&store, &file.location).await?;
             let (meta, footer) = opened.ok_or_else(|| Error::FileMissing { path: file.path.clone() })?;

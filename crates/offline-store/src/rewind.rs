@@ -121,7 +121,7 @@ impl OfflineTable {
         if file.imported_at.is_none_or(|stamp| stamp.0 <= cut.stamp.cast_unsigned()) {
             return Ok(false);
         }
-        let store = self.delta.object_store();
+        let store = self.file_store()?;
         let opened = open_committed(&store, &file.location).await?;
         let (meta, footer) = opened.ok_or_else(|| Error::FileMissing { path: file.location.to_string() })?;
         if footer.schema().index_of(EVENT_TIME).is_err() {

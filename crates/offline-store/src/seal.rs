@@ -6,6 +6,9 @@
 //! data | CRC of each 16 KiB of data | CRC of those CRCs and of the footer | MAGIC | footer, its length, PAR1
 //! ```
 //!
+//! A file of another program has no seal, and the log has only the CRC-32 of all its bytes. [`SealBuilder`] derives a
+//! seal from that, which stays in memory.
+//!
 //! A commit begins with the CRC-32 of the bytes that follow, as a member of its `commitInfo`.
 
 use std::ops::Range;
@@ -108,6 +111,47 @@ impl Seal {
     /// About the bytes that it takes in memory.
     pub(crate) fn memory_bytes(&self) -> usize {
         size_of::<Self>() + size_of_val(&*self.blocks)
+    }
+}
+
+/// The size and the CRC-32 of a whole file.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub(crate) struct Content {
+    pub(crate) size: u64,
+    pub(crate) crc32: u32,
+}
+
+/// Computes the seal of a file that has none, from all its bytes.
+#[derive(Debug, Default)]
+pub(crate) struct SealBuilder {
+    size: u64,
+    blocks: Vec<u32>,
+    block: crc32fast::Hasher,
+    whole: crc32fast::Hasher,
+}
+
+impl SealBuilder {
+    /// Takes the next bytes of the file.
+    pub(crate) fn update(&mut self, mut bytes: &[u8]) {
+        self.whole.update(bytes);
+        while !bytes.is_empty() {
+            let (part, rest) = bytes.split_at(bytes.len().min((BLOCK - self.size % BLOCK) as usize));
+            self.block.update(part);
+            (self.size, bytes) = (self.size + part.len() as u64, rest);
+            if self.size.is_multiple_of(BLOCK) {
+                self.blocks.push(std::mem::take(&mut self.block).finalize());
+            }
+        }
+    }
+
+    /// The seal, if the bytes were `expected`.
+    pub(crate) fn finish(mut self, expected: Content) -> Result<Seal, Damaged> {
+        let size = self.size;
+        if expected != (Content { size, crc32: self.whole.finalize() }) {
+            return Err(Damaged);
+        }
+        self.blocks.push(self.block.finalize());
+        Ok(Seal { layout: Layout { data_len: size, footer_start: size, size }, blocks: self.blocks, tail: 0 })
     }
 }
 
@@ -215,6 +259,28 @@ mod tests {
             let file = seal_parquet([&vec![7; data_len as usize][..], b"footer", &[6, 0, 0, 0], b"PAR1"].concat());
             assert_eq!(seal_of(&file).expect("intact").expect("a seal").layout.data_len, data_len);
             assert_eq!(read(&file, 0..file.len() as u64), Ok(()));
+        }
+    }
+
+    #[test]
+    fn a_derived_seal_verifies_each_block_however_the_file_was_cut() {
+        for (size, part) in [(1, 1), (BLOCK, 1_000), (2 * BLOCK + 5, 7), (3 * BLOCK, 1 << 20)] {
+            let mut file: Vec<u8> = (0..size).map(|at| (at % 251) as u8).collect();
+            let content = Content { size, crc32: crc32fast::hash(&file) };
+            let derive = |file: &[u8]| {
+                let mut builder = SealBuilder::default();
+                file.chunks(part).for_each(|bytes| builder.update(bytes));
+                builder.finish(content)
+            };
+            let seal = derive(&file).expect("intact");
+            for at in [0, size / 2, size - 1] {
+                let cover = seal.cover(&(at..at + 1));
+                let verify = |file: &[u8]| seal.verify(&cover, &file[cover.start as usize..cover.end as usize]);
+                assert_eq!(verify(&file), Ok(()));
+                file[at as usize] ^= 4;
+                assert_eq!((verify(&file), derive(&file).err()), (Err(Damaged), Some(Damaged)));
+                file[at as usize] ^= 4;
+            }
         }
     }
 

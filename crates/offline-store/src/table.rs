@@ -6,6 +6,7 @@ pub(crate) mod checksum;
 pub(crate) mod commit;
 pub(crate) mod drops;
 pub(crate) mod file_stamps;
+mod flushes;
 pub(crate) mod log;
 pub(crate) mod notes;
 mod owner;
@@ -18,8 +19,8 @@ use std::sync::{Arc, OnceLock};
 
 use arrow::datatypes::SchemaRef;
 use deltalake_core::kernel::transaction::{CommitBuilder, CommitProperties, TableReference};
-use deltalake_core::kernel::{Action, StructField};
-use deltalake_core::logstore::LogStoreRef;
+use deltalake_core::kernel::{Action, LogicalFileView, StructField};
+use deltalake_core::logstore::{LogStoreRef, ObjectStoreRef};
 use deltalake_core::operations::create::CreateBuilder;
 use deltalake_core::protocol::{DeltaOperation, SaveMode};
 use deltalake_core::{DeltaTable, DeltaTableError};
@@ -29,16 +30,19 @@ use object_store::path::Path;
 use parking_lot::Mutex;
 use url::Url;
 
+use crate::file_tags::FileTags;
 use crate::markers::Markers;
 use crate::parquet_file::WrittenFile;
 use crate::schema::{arrow_schema, delta_columns, evolved_columns};
+use crate::seal::Content;
 use crate::table::commit::is_conflict;
 use crate::table::drops::Drops;
 use crate::table::file_stamps::ImportStamps;
 use crate::table::log::LogFile;
 use crate::table::owner::owner_properties;
-use crate::table::transactions::TransactionCache;
+use crate::table::transactions::{TransactionCache, Transactions};
 use crate::warehouse::durable_local::sync_directory;
+use crate::warehouse::verifying_store::VerifyingStore;
 use crate::{Error, OfflineRow, Warehouse, data_skipping, parquet_file};
 
 /// The table property with the id of the feature group that the table belongs to.
@@ -56,11 +60,14 @@ pub struct OfflineTable {
     read_offsets: HashMap<StreamId, u64>,
     /// The version of the last checkpoint that this handle or a clone of it knows of; 0 for none.
     known_checkpoint: Arc<AtomicU64>,
-    /// The file of the loaded version's commit as it was when it was read. Later versions build on it, so it must not
-    /// change.
+    /// The file of the newest commit that was read, as it was then. Later versions build on it, so it must not change.
     pub(crate) last_commit: Option<LogFile>,
+    /// The transactions after that commit, if it is later than the loaded version ([`Self::follow_flushes`]).
+    last_flush: Option<Arc<Transactions>>,
     /// The import stamps of the loaded version, once they were computed.
     pub(crate) import_stamps: Arc<OnceLock<ImportStamps>>,
+    /// [`Self::file_store`] of the loaded version, once it was made.
+    file_store: Arc<OnceLock<ObjectStoreRef>>,
     /// The import stamps of an older version.
     pub(crate) older_import_stamps: ImportStamps,
     /// The version whose file statistics were checked last.
@@ -185,7 +192,9 @@ impl OfflineTable {
             read_offsets: HashMap::new(),
             known_checkpoint: Arc::default(),
             last_commit: None,
+            last_flush: None,
             import_stamps: Arc::default(),
+            file_store: Arc::default(),
             older_import_stamps: Arc::default(),
             statistics_checked_at: None,
             unmeasurable: Vec::new(),
@@ -221,6 +230,24 @@ impl OfflineTable {
         &self.delta
     }
 
+    /// The store from which to read the data files of the loaded version, by their paths below the table. It also
+    /// verifies the files of other programs, by the checksums in the log.
+    ///
+    /// # Errors
+    /// [`Error::Table`].
+    pub fn file_store(&self) -> Result<ObjectStoreRef, Error> {
+        let files = self.delta.snapshot()?.log_data();
+        let content = |file: LogicalFileView| {
+            let content = Content { size: file.size().cast_unsigned(), crc32: FileTags::of(&file).content_crc32? };
+            Some((file.object_store_path(), content))
+        };
+        let store = self.file_store.get_or_init(|| {
+            let (store, seals) = (self.delta.object_store(), self.warehouse.seals.clone());
+            Arc::new(VerifyingStore::of_external(store, seals, files.iter().filter_map(content).collect()))
+        });
+        Ok(Arc::clone(store))
+    }
+
     /// The path and the bytes of each file in [`Self::version`].
     ///
     /// # Errors
@@ -237,27 +264,34 @@ impl OfflineTable {
     pub fn refresh(&mut self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.warehouse.owner()?;
-            let (commit, later) = self.find_commit().await?;
-            if commit.is_none() || commit != self.last_commit {
-                return Err(self.log_replaced());
-            }
-            if let Some(later) = later {
-                let loss = self.loss_accepted_at_ms()?;
-                if let Err(error) = self.delta.update_incremental(None).await {
-                    return Err(self.explain_unreadable_log(error.into()).await);
-                }
-                if self.loss_accepted_at_ms()? != loss {
-                    // The loss may be that of commits which this handle has read before they were replaced.
-                    *self = Self::load_newest(&self.group, self.delta.log_store(), &self.warehouse).await?;
-                }
-                if let Some(known) = std::mem::take(&mut self.import_stamps).get() {
-                    self.older_import_stamps = known.clone();
-                }
-                self.last_commit =
-                    if later.is_commit_of(self.version()) { Some(later) } else { self.find_commit().await?.0 };
-            }
-            self.check_owner()
+            let later = self.later_log_files().await?;
+            self.load_later(later).await
         })
+    }
+
+    /// Loads the newest version, given [`Self::later_log_files`].
+    async fn load_later(&mut self, later: Vec<LogFile>) -> Result<(), Error> {
+        if !later.is_empty() || self.last_flush.is_some() {
+            let loss = self.loss_accepted_at_ms()?;
+            if let Err(error) = self.delta.update_incremental(None).await {
+                return Err(self.explain_unreadable_log(error.into()).await);
+            }
+            self.last_flush = None;
+            if self.loss_accepted_at_ms()? != loss {
+                // The loss may be that of commits which this handle has read before they were replaced.
+                *self = Self::load_newest(&self.group, self.delta.log_store(), &self.warehouse).await?;
+            }
+            self.file_store = Arc::default();
+            if let Some(known) = std::mem::take(&mut self.import_stamps).get() {
+                self.older_import_stamps = known.clone();
+            }
+            let mut listed = later.into_iter().chain(self.last_commit.take());
+            self.last_commit = match listed.find(|file| file.is_commit_of(self.version())) {
+                Some(commit) => Some(commit),
+                None => self.find_commit().await?.0,
+            };
+        }
+        self.check_owner()
     }
 
     /// Takes a newer version of the group, and adds and removes the columns of the features that were added or dropped since.
@@ -285,14 +319,14 @@ impl OfflineTable {
         })
     }
 
-    /// Like [`Self::offsets`], but the returned offsets survive a power failure, so that the change log may be trimmed
+    /// Like [`Self::loaded_offsets`], but the returned offsets survive a power failure, so that the change log may be trimmed
     /// up to them (CL-3). On a local disk, another process's commit can be visible a moment before it is synced.
     ///
     /// # Errors
     /// The errors of [`Self::offsets`], and [`Error::Io`].
     #[expect(clippy::disallowed_methods, reason = "the offline store runs outside of simulated time")]
     pub async fn durable_offsets(&mut self, streams: &[StreamId]) -> Result<HashMap<StreamId, u64>, Error> {
-        let offsets = self.offsets(streams).await?;
+        let offsets = self.loaded_offsets(streams).await?;
         if let Some(directory) = self.warehouse.local_directory(self.url()) {
             let log = directory.join("_delta_log");
             tokio::task::spawn_blocking(move || sync_directory(&log)).await.map_err(|_| Error::TaskDied)??;
@@ -353,7 +387,7 @@ impl OfflineTable {
         let accepts_loss = matches!(&operation, DeltaOperation::SetTableProperties { properties } if properties.contains_key(checksum::LOSS_PROPERTY));
         actions.extend(self.other_writer_actions(&actions).await?);
         actions.extend(self.update_actions().await?);
-        actions.extend(self.checksum_actions(accepts_loss).await?);
+        actions.extend(self.checksum_actions(&*self.transactions().await?, accepts_loss));
         match self.commit_on_loaded(commit_properties(), actions, operation).await {
             Err(error) if !is_conflict(&error) => Err(error.into()),
             _ => self.refresh().await,

@@ -21,13 +21,12 @@ use object_store::path::Path;
 
 use crate::blocking::run_blocking;
 use crate::file_tags::{FileTags, import_ttl};
-use crate::parquet_reader::{ReadError, content_crc32, open_committed, read_columns};
+use crate::parquet_reader::{open_committed, read_columns};
 use crate::schema::{
     API_INVOCATION_TIME, EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, OPERATION, WRITE_STAMP, WRITE_TIME,
     arrow_schema,
 };
 use crate::table::file_stamps::ImportStamps;
-use crate::warehouse::verifying_store::damaged;
 use crate::{Error, OfflineTable};
 
 /// A file as a version of the table names it.
@@ -43,8 +42,6 @@ pub(crate) struct TableFile {
     pub(crate) has_deletion_vector: bool,
     /// The tag with the time to live of its imported rows.
     pub(crate) ttl_tag: Option<u64>,
-    /// The checksum of an imported file.
-    pub(crate) content_crc32: Option<u32>,
 }
 
 impl TableFile {
@@ -57,7 +54,6 @@ impl TableFile {
             rows: file.num_records(),
             has_deletion_vector: file.deletion_vector_descriptor().is_some(),
             ttl_tag: FileTags::of(file).ttl_seconds,
-            content_crc32: FileTags::of(file).content_crc32,
         }
     }
 }
@@ -71,7 +67,7 @@ impl OfflineTable {
         file: &TableFile,
         stamps: &ImportStamps,
     ) -> Result<BoxStream<'static, Result<RecordBatch, Error>>, Error> {
-        let (store, path) = (self.delta.object_store(), &file.path);
+        let (store, path) = (self.file_store()?, &file.path);
         let mismatch = |reason| Error::TableMismatch { group: self.group.id, reason };
         let opened = open_committed(&store, &file.location).await?;
         let (meta, footer) = opened.ok_or_else(|| Error::FileMissing { path: path.clone() })?;
@@ -81,14 +77,6 @@ impl OfflineTable {
         }
         if file.has_deletion_vector {
             return Err(mismatch(format!("file {path} has a deletion vector, which its writer must apply first")));
-        }
-        // A rewrite would give damaged rows new checksums.
-        if let Some(imported) = file.content_crc32 {
-            match content_crc32(&store, &meta).await {
-                Ok(found) if found == imported => {}
-                Err(ReadError::Store(error)) => return Err(error),
-                _ => return Err(damaged(&file.location).into()),
-            }
         }
         let (group, imported_at) = (Arc::clone(&self.group), stamps.get(path).copied());
         let ttl_seconds = import_ttl(file.ttl_tag, &group);

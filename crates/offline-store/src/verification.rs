@@ -100,26 +100,6 @@ impl OfflineTable {
         })
     }
 
-    /// The imported files that a verification has found damaged, and that still are. Their readers do not verify them.
-    ///
-    /// # Errors
-    /// [`Error::ObjectStore`], [`Error::Table`].
-    pub fn damaged_imports(&self) -> BoxFuture<'_, Result<Vec<Path>, Error>> {
-        Box::pin(async move {
-            let (found, mut damaged) = (self.warehouse.verification(&self.group).await?.damaged_files, Vec::new());
-            if found.is_empty() {
-                return Ok(damaged);
-            }
-            for (file, crc32) in self.files_with_checksums()? {
-                let is_suspect = crc32.is_some() && found.contains(file.location.as_ref());
-                if is_suspect && self.verify_file(&file, crc32).await? == Finding::Damaged {
-                    damaged.push(file.location);
-                }
-            }
-            Ok(damaged)
-        })
-    }
-
     /// Slowly reads the files after those that were scrubbed last.
     async fn scrub(&mut self, verification: &mut Verification) -> Result<(), Error> {
         let (after, mut budget, mut damaged) = (verification.scrubbed_until.take(), SCRUB_STEP_BYTES, BTreeSet::new());

@@ -71,7 +71,7 @@ pub struct Warehouse {
     refused_read: Arc<Mutex<Option<String>>>,
     /// [`Options::store`], with which the bucket of the backup is opened too.
     store_options: Arc<BTreeMap<String, String>>,
-    seals: Seals,
+    pub(crate) seals: Seals,
     is_read_only: bool,
     local: bool,
     runtime: Runtime,
@@ -225,7 +225,7 @@ impl Warehouse {
     /// `store` for as long as the process's cluster owns the warehouse, and without writes if that is read-only. It
     /// verifies what it reads of tables.
     fn while_owned(&self, store: Arc<dyn ObjectStore>) -> Arc<dyn ObjectStore> {
-        let store = Arc::new(VerifyingStore { store, seals: self.seals.clone() });
+        let store = Arc::new(VerifyingStore::new(store, self.seals.clone()));
         let store: Arc<dyn ObjectStore> = if self.is_read_only { Arc::new(ReadOnlyStore(store)) } else { store };
         match self.ownership.clone() {
             Some(ownership) => Arc::new(OwnedStore { store, ownership, refused_read: Arc::clone(&self.refused_read) }),
@@ -314,7 +314,7 @@ impl Warehouse {
     /// The store of the log of a group's table.
     pub(crate) fn log_store(&self, group: &FeatureGroup) -> Result<LogStoreRef, Error> {
         let builder = DeltaTableBuilder::from_url(self.table_url(group)?)?;
-        let store = Arc::new(SealingStore(self.group_store(group)?));
+        let store = Arc::new(SealingStore::new(self.group_store(group)?));
         Ok(builder.with_storage_backend(store, self.root.clone()).build_storage()?)
     }
 
@@ -370,7 +370,7 @@ impl Warehouse {
 /// [`Error::Table`] if the log cannot be read.
 pub fn open_delta_table(url: Url, store: Arc<dyn ObjectStore>) -> BoxFuture<'static, Result<DeltaTable, Error>> {
     register_schemes();
-    let store = Arc::new(VerifyingStore { store, seals: Seals::default() });
+    let store = Arc::new(VerifyingStore::new(store, Seals::default()));
     Box::pin(
         async move { Ok(DeltaTableBuilder::from_url(url.clone())?.with_storage_backend(store, url).load().await?) },
     )

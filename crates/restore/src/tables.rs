@@ -279,6 +279,7 @@ async fn write_new_events(
 async fn commit(table: &mut OfflineTable, flush: &Flush) -> Result<(), Error> {
     let OffsetMove { stream, new, .. } = flush.offset;
     let outcome = table.append(&flush.files, std::slice::from_ref(&flush.offset)).await.map_err(typed)?;
+    table.refresh().await.map_err(typed)?;
     if outcome == CommitOutcome::Conflict || table.durable_offsets(&[stream]).await.map_err(typed)?[&stream] < new {
         let message = format!("another process has written to the table of {}: repeat the restore", table.group().name);
         return Err(Error::new(ErrorKind::Unavailable, message));

@@ -5,6 +5,7 @@ import json
 import os
 import random
 
+import deltalake
 import duckdb
 import polars
 import pyarrow as pa
@@ -119,31 +120,46 @@ def test_damage_gets_into_no_other_table_or_training_set(server, tmp_path):
     assert path.name in server.run("load", "copy", server.table, "--select=id, at, n").stderr
 
 
-def test_a_damaged_imported_file_is_neither_rewritten_nor_read_once_it_is_found(server):
-    path, number = server.table / "mine.parquet", 0x0102030405060708
-    pq.write_table(
-        pa.table({"id": ["x"], "at": [datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)], "n": [number]}),
-        path,
-        compression="none",
-    )
+@pytest.mark.parametrize("is_committed", [False, True], ids=["imported", "committed by deltalake"])
+def test_no_flipped_bit_in_a_file_of_another_program_changes_a_result(server, is_committed):
+    numbers, at = random.Random(3).sample(range(10**9), ROWS), datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)
+    rows = pa.table({"id": [f"x{it}" for it in range(ROWS)], "at": [at] * ROWS, "n": numbers})
     server.stop()
+    if is_committed:
+        deltalake.write_deltalake(server.table, rows, mode="append", schema_mode="merge")
+    else:
+        pq.write_table(rows, server.table / "mine.parquet", compression="none")
+    (path,) = server.table.glob("*.parquet")
     server.start("--set=compactor.external_files_scan_interval=200ms")
-    wait_until(lambda: server.granary("offline", "status", "g")["tables"][0]["imported_files"], 60, "the import")
-    before, at = path.stat(), path.read_bytes().index(bytes(range(8, 0, -1)))
+    commits = server.table / "_delta_log"
+    wait_until(lambda: any("contentCrc32" in it.read_text() for it in commits.glob("*.json")), 60, "the scan")
+    before, chance, failed, right = path.stat(), random.Random(4), 0, server.rows("sql", SUM)
+    assert right[0]["n"] == server.right[0]["n"] + sum(numbers)
 
-    def flip_unseen():
+    def flip_unseen(at):
         with paused(server):
             flip(path, at)
             os.utime(path, ns=(before.st_atime_ns, before.st_mtime_ns))
 
-    flip_unseen()
-    assert "mine.parquet" in server.run("offline", "optimize", "g").stderr
-    assert damaged_files(server) == ["mine.parquet"]
-    query = ["sql", "SELECT n FROM g WHERE id = 'x'"]
-    refusal = server.run(*query).stderr
-    assert "is damaged" in refusal and "mine.parquet" in refusal
-    flip_unseen()
-    assert server.rows(*query) == [{"n": number}]
+    for at in [*chance.sample(range(before.st_size), 8), before.st_size - 30]:
+        flip_unseen(at)
+        done = server.run("sql", SUM)
+        if done.returncode:
+            failed += 1
+            assert "is damaged" in done.stderr and path.name in done.stderr, (at, done.stderr)
+        else:
+            assert [json.loads(done.stdout)] == right, at
+        flip_unseen(at)
+    assert failed > 3
+
+    # A process that has never seen the intact file.
+    flip_unseen(100)
+    server.stop()
+    assert path.name in server.start().run("sql", SUM).stderr
+    assert path.name in server.run("offline", "optimize", "g").stderr
+    assert damaged_files(server) == [path.name]
+    flip_unseen(100)
+    assert server.rows("sql", SUM) == right
 
 
 def test_all_files_are_private_also_those_that_were_not(server):

@@ -41,7 +41,7 @@ impl OfflineTable {
         wanted: &Wanted,
         (records, most): (&mut BTreeSet<String>, usize),
     ) -> Result<(), Error> {
-        let (store, identifier) = (self.delta.object_store(), &self.group.record_identifier_feature().name);
+        let (store, identifier) = (self.file_store()?, &self.group.record_identifier_feature().name);
         let Some((meta, footer)) = open_committed(&store, path).await? else { return Ok(()) };
         let mut batches = read_columns(&store, &meta, footer, |name| name == identifier || wanted.contains_key(name))?;
         while records.len() < most

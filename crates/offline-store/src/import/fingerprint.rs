@@ -78,8 +78,6 @@ pub struct ImportedContent {
     store: ObjectStoreRef,
     path: Path,
     file: CommittedFile,
-    /// The file as it was when it last had the imported content.
-    verified: Option<ObjectMeta>,
 }
 
 impl ImportedContent {
@@ -88,27 +86,26 @@ impl ImportedContent {
         &self.path
     }
 
-    /// Makes one request, and reads the whole file once if only its modification time or its ETag has changed. A deleted file passes,
+    /// Makes one request, and reads the whole file if only its modification time or its ETag has changed. A deleted file passes,
     /// because its readers fail by themselves.
     ///
     /// # Errors
     /// [`Error::ImportOverwritten`], [`Error::ObjectStore`].
-    pub async fn check(&mut self) -> Result<(), Error> {
+    pub async fn check(&self) -> Result<(), Error> {
         let meta = match self.store.head(&self.path).await {
             Err(object_store::Error::NotFound { .. }) => return Ok(()),
             // A store with a prefix returns the whole path, but expects the path below the prefix.
             found => ObjectMeta { location: self.path.clone(), ..found? },
         };
-        if self.verified.as_ref() != Some(&meta) && self.file.is_lost(&self.store, &meta).await? {
+        if self.file.is_lost(&self.store, &meta).await? {
             return Err(Error::ImportOverwritten { path: self.path.to_string() });
         }
-        self.verified = Some(meta);
         Ok(())
     }
 }
 
 impl OfflineTable {
-    /// The imported files of the loaded version.
+    /// The files of other programs in the loaded version, as far as the log has their checksums or imports.
     ///
     /// # Errors
     /// [`Error::Table`].
@@ -118,9 +115,8 @@ impl OfflineTable {
             store: store.clone(),
             path: view.object_store_path(),
             file: CommittedFile::of(&view),
-            verified: None,
         });
-        Ok(contents.filter(|content| content.file.is_imported).collect())
+        Ok(contents.filter(|content| content.file.is_imported || content.file.tags.content_crc32.is_some()).collect())
     }
 }
 

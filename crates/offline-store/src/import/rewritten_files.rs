@@ -78,7 +78,6 @@ impl Origin {
     /// The origin of the new rows in a rewritten file, whose other origins were imported until `latest`.
     fn of_rewrite(add: &Add, latest: WriteStamp) -> Self {
         let file = TableFile {
-            content_crc32: None,
             path: add.path.clone(),
             location: Path::parse(&add.path).unwrap_or_else(|_| add.path.as_str().into()),
             bytes: u64::try_from(add.size).unwrap_or(0),

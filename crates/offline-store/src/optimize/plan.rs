@@ -170,7 +170,6 @@ mod tests {
             rows: Some(rows),
             has_deletion_vector: false,
             ttl_tag: None,
-            content_crc32: None,
         };
         let groups = choose(scope, files.iter().map(file).collect(), 100);
         groups.iter().map(|files| files.iter().map(|file| file.path.as_str()).collect()).collect()

@@ -37,8 +37,7 @@ impl OfflineTable {
         let (stamps, written_at_ms) = (self.import_stamps().await?, self.warehouse.runtime().now_millis());
         self.check_other_writers().await?;
         let mixed = self.mixed_files().await?;
-        let mut imported: HashMap<_, _> =
-            self.imported_contents()?.into_iter().map(|it| (it.path().clone(), it)).collect();
+        let imported: HashMap<_, _> = self.imported_contents()?.into_iter().map(|it| (it.path().clone(), it)).collect();
         let mut writer = FileWriter::new(self, self.warehouse.settings().optimize_memory_bytes);
         let copied = async {
             for file in &old {
@@ -53,9 +52,8 @@ impl OfflineTable {
                     Ok::<(), Error>(())
                 };
                 let copied = copied.await;
-                // Other content has not been checked, and must not get the import stamp of the old content. It also
-                // fails the old checksum, but is no damage.
-                if let Some(content) = imported.get_mut(&file.location) {
+                // Other content fails the old checksum, but is no damage.
+                if let (Err(_), Some(content)) = (&copied, imported.get(&file.location)) {
                     content.check().await?;
                 }
                 copied?;

@@ -14,7 +14,7 @@ use crate::{Error, OfflineTable};
 /// The table property with the time at which a loss was last accepted, in milliseconds since the Unix epoch.
 pub(crate) const LOSS_PROPERTY: &str = "granary.lossAcceptedAt";
 
-const CHECKSUM: &str = "granary.log.checksum";
+pub(super) const CHECKSUM: &str = "granary.log.checksum";
 /// More than the commits between two checkpoints. A reader does not use the earlier commits.
 const SLOTS: u64 = 128;
 
@@ -47,13 +47,13 @@ impl OfflineTable {
         Ok(if has_same_slot { Ancestry::Proven } else { Ancestry::Replaced })
     }
 
-    /// The actions for the commit after the loaded version. A mismatch stays, unless that commit `accepts_loss`.
-    pub(crate) async fn checksum_actions(&self, accepts_loss: bool) -> Result<Vec<Action>, Error> {
-        let (transactions, slot) = (self.transactions().await?, slot(self.version() + 1));
+    /// The actions for the commit after that of `transactions`. A mismatch stays, unless that commit `accepts_loss`.
+    pub(crate) fn checksum_actions(&self, transactions: &Transactions, accepts_loss: bool) -> Vec<Action> {
+        let (version, slot) = (transactions.table_version + 1, slot(transactions.table_version + 1));
         let number = i64::try_from(self.warehouse.runtime().random_id() >> 65).expect("it has 63 bits");
         let [checksum, replaced] = [CHECKSUM, &slot].map(|application| transactions.get(application).unwrap_or(0));
-        let checksum = checksum ^ replaced ^ number ^ if accepts_loss { mismatch(&transactions) } else { 0 };
+        let checksum = checksum ^ replaced ^ number ^ if accepts_loss { mismatch(transactions) } else { 0 };
         let actions = [Transaction::new(slot, number), Transaction::new(CHECKSUM, checksum)].map(Action::Txn);
-        Ok(actions.into_iter().chain(link_actions(&transactions, self.version() + 1, number)).collect())
+        actions.into_iter().chain(link_actions(transactions, version, number)).collect()
     }
 }

@@ -1,8 +1,7 @@
 //! Commits the files of a flush together with the change-log offsets that they reach, in one table version.
 //!
 //! A stream's offset is a Delta application transaction: its id is the stream's id, its version is the last sequence
-//! number. delta-rs refuses a commit if another one changed the same transaction since the snapshot that it builds on,
-//! but does not compare versions. So each commit reads the offsets from the newest version, goes on only if each is the
+//! number. Each commit reads the offsets from the newest version, goes on only if each is the
 //! one that the caller read, commits on exactly that version, and reads the offsets again after a conflict (CP-1). If
 //! the outcome of a commit is unknown (a timeout, a connection that broke), it is looked up, and the commit is never
 //! repeated. Only a caller that has read the offsets again may make a second one.
@@ -10,14 +9,15 @@
 use std::collections::HashMap;
 
 use deltalake_core::DeltaTableError;
-use deltalake_core::kernel::transaction::TransactionError;
+use deltalake_core::kernel::transaction::{CommitData, PROTOCOL, TransactionError};
 use deltalake_core::kernel::{Action, Transaction};
+use deltalake_core::logstore::CommitOrBytes;
 use futures::future::BoxFuture;
 use granary_types::StreamId;
 use granary_types::invariants::{Invariant, check};
 use granary_types::mutants::{Mutant, is_planted};
 
-use crate::table::{append_operation, commit_properties};
+use crate::table::append_operation;
 use crate::{Error, OfflineTable, WrittenFile};
 
 /// The commit info of a commit that moves offsets without adding files: the events that it skips.
@@ -61,7 +61,7 @@ impl OfflineTable {
         Box::pin(async move {
             let attempts = self.warehouse.settings().commit_attempts_max;
             let streams: Vec<StreamId> = moves.iter().map(|offset| offset.stream).collect();
-            // A commit lists the log itself, and is made only directly after the loaded version.
+            // A commit lists the log itself, and is made only directly after the followed version.
             let fits_loaded = check_offsets(&self.loaded_offsets(&streams).await?, moves).is_none();
             for attempt in 0..attempts {
                 if (attempt > 0 || !fits_loaded)
@@ -100,12 +100,12 @@ impl OfflineTable {
         Ok(self.transaction_version(stream).await?.unwrap_or(0).cast_unsigned())
     }
 
-    /// The offsets in the loaded version; 0 for a stream that has none.
+    /// The offsets in the version that was loaded or [followed](Self::follow_flushes); 0 for a stream that has none.
     ///
     /// # Errors
     /// Those of [`Self::offsets`].
     pub async fn loaded_offsets(&mut self, streams: &[StreamId]) -> Result<HashMap<StreamId, u64>, Error> {
-        let (transactions, mut offsets) = (self.transactions().await?, HashMap::new());
+        let (transactions, mut offsets) = (self.followed_transactions().await?, HashMap::new());
         for stream in streams {
             let now = transactions.get(&stream.to_string()).and_then(|version| version.try_into().ok()).unwrap_or(0);
             let before = self.read_offsets.entry(*stream).or_default();
@@ -123,21 +123,40 @@ impl OfflineTable {
         self.check_knows_drops()?;
         let lost = moves.iter().map(|lost| format!("{}: {} to {}", lost.stream, lost.expected + 1, lost.new));
         let lost: Option<Vec<String>> = files.is_empty().then(|| lost.collect());
-        let metadata = lost.map(|lost| (HISTORY_LOST.to_owned(), lost.into()));
+        let metadata = lost.into_iter().map(|lost| (HISTORY_LOST.to_owned(), lost.into()));
         let transactions = moves.iter().map(|offset| {
             let version = i64::try_from(offset.new).expect("a stream never has 2^63 events");
             Transaction::new(offset.stream, version)
         });
-        let properties =
-            commit_properties().with_application_transactions(transactions.collect()).with_metadata(metadata);
         let mut actions: Vec<Action> = files.iter().map(|file| Action::Add(file.to_add())).collect();
-        actions.extend(self.other_writer_actions(&actions).await?);
-        actions.extend(self.update_actions().await?);
-        actions.extend(self.checksum_actions(false).await?);
+        // A flush that was followed has recorded these.
+        if self.last_flush.is_none() {
+            actions.extend(self.other_writer_actions(&actions).await?);
+            actions.extend(self.update_actions().await?);
+        }
+        actions.extend(self.checksum_actions(&*self.followed_transactions().await?, false));
         if self.lists_unavailable_statistics()? {
             actions.extend(self.updated_column_list()?.map(|(metadata, _)| Action::Metadata(metadata)));
         }
-        Ok(self.commit_on_loaded(properties, actions, append_operation()).await?)
+        self.write_next(CommitData::new(actions, append_operation(), metadata.collect(), transactions.collect())).await
+    }
+
+    /// Makes the commit after the followed version, and no other. Returns its version.
+    async fn write_next(&self, commit: CommitData) -> Result<u64, Error> {
+        self.check_owner()?;
+        // After an erasure, the name of an old commit is free again.
+        let (is_newest, version) = (self.later_log_files().await?.is_empty(), self.followed_version() + 1);
+        let write = async {
+            if !is_newest {
+                return Err(TransactionError::VersionAlreadyExists(version).into());
+            }
+            PROTOCOL.can_commit(self.delta.snapshot()?, &commit.actions, &commit.operation)?;
+            let bytes = CommitOrBytes::LogBytes(commit.get_bytes()?);
+            Ok::<_, DeltaTableError>(
+                self.delta.log_store().write_commit_entry(version, bytes, Default::default()).await?,
+            )
+        };
+        Ok(write.await.map(|()| version)?)
     }
 
     /// Reads the offsets after an error that does not say whether the commit was made.

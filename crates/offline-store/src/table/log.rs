@@ -59,20 +59,29 @@ impl Warehouse {
 }
 
 impl OfflineTable {
-    /// The file of the loaded version's commit, if it exists, and a file of a later version: mostly the next commit.
-    pub(super) async fn find_commit(&self) -> Result<(Option<LogFile>, Option<LogFile>), Error> {
-        let (version, mut commit, mut later) = (self.version(), None, None);
+    /// The file of the followed version's commit, if it exists, and the first files of later versions.
+    pub(super) async fn find_commit(&self) -> Result<(Option<LogFile>, Vec<LogFile>), Error> {
+        let (version, mut commit, mut later) = (self.followed_version(), None, Vec::new());
         let mut files = list_log(&self.delta.object_store(), version);
-        while !(commit.is_some() && later.is_some())
+        while !(commit.is_some() && later.len() > 1)
             && let Some(file) = files.try_next().await?
         {
             if file.version > version {
-                later = Some(file);
+                later.push(file);
             } else if file.is_commit_of(version) {
                 commit = Some(file);
             }
         }
         Ok((commit, later))
+    }
+
+    /// Files of the versions after the followed one: at least two, if there are so many.
+    ///
+    /// # Errors
+    /// [`Error::LogReplaced`] if the commit of the followed version has changed.
+    pub(super) async fn later_log_files(&self) -> Result<Vec<LogFile>, Error> {
+        let (commit, later) = self.find_commit().await?;
+        if commit.is_none() || commit != self.last_commit { Err(self.log_replaced()) } else { Ok(later) }
     }
 
     /// The error which says that the handle is useless, and that the table must be opened again.
@@ -92,7 +101,7 @@ impl OfflineTable {
     /// Whether [`Self::checkpoint_if_due`] may have work to do. Makes no request.
     pub fn may_need_checkpoint(&self) -> bool {
         let known = self.known_checkpoint.load(Ordering::Relaxed);
-        self.version() >= known.saturating_add(self.warehouse.settings().checkpoint_interval)
+        self.followed_version() >= known.saturating_add(self.warehouse.settings().checkpoint_interval)
     }
 
     /// Writes a checkpoint of the log if enough versions have passed since the last checkpoint, whoever wrote that.

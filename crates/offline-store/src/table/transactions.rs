@@ -26,8 +26,8 @@ pub(crate) const ERASURE_TRANSACTION: &str = "granary.erasure";
 /// The application transactions in one version of a table.
 #[derive(Debug, Clone)]
 pub(crate) struct Transactions {
-    table_version: u64,
-    by_application: HashMap<String, i64>,
+    pub(super) table_version: u64,
+    pub(super) by_application: HashMap<String, i64>,
 }
 
 /// The newest transactions that a handle or one of its clones has read.

@@ -1,4 +1,7 @@
-//! The object store through which delta-rs writes a table's log. It seals commits and checkpoints.
+//! The object store through which delta-rs reads and writes a table's log. It seals commits and checkpoints.
+//!
+//! An update of a table lists the log, and then reads each new commit three times: for the metadata, the files and the
+//! transactions. So the store keeps the commit that it has read last, until the next listing or change.
 
 use std::fmt;
 use std::ops::Range;
@@ -7,19 +10,63 @@ use std::sync::Arc;
 use async_trait::async_trait;
 use bytes::Bytes;
 use futures::future::ready;
-use futures::stream::BoxStream;
+use futures::stream::{self, BoxStream};
 use object_store::path::Path;
 use object_store::{
-    CopyOptions, GetOptions, GetResult, ListResult, MultipartUpload, ObjectMeta, ObjectStore, ObjectStoreExt,
-    PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result, UploadPart,
+    Attributes, CopyOptions, GetOptions, GetResult, GetResultPayload, ListResult, MultipartUpload, ObjectMeta,
+    ObjectStore, ObjectStoreExt, PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result,
+    UploadPart,
 };
+use parking_lot::Mutex;
 
 use crate::log_names::{LogFileKind, log_file_kind};
 use crate::seal::{seal_commit, seal_parquet};
 
 /// The store.
 #[derive(Debug, Clone)]
-pub(super) struct SealingStore(pub(super) Arc<dyn ObjectStore>);
+pub(super) struct SealingStore {
+    store: Arc<dyn ObjectStore>,
+    last_commit: Arc<Mutex<Option<ReadCommit>>>,
+}
+
+/// Thousands of tables may be open. The commit of a flush has a few KiB.
+const KEPT_COMMIT_BYTES_MAX: u64 = 32 << 10;
+
+#[derive(Debug, Clone)]
+struct ReadCommit {
+    path: Path,
+    meta: ObjectMeta,
+    bytes: Bytes,
+}
+
+impl SealingStore {
+    pub(super) fn new(store: Arc<dyn ObjectStore>) -> Self {
+        Self { store, last_commit: Arc::default() }
+    }
+
+    /// The store, for a request after which a commit must be read again.
+    fn afresh(&self) -> &dyn ObjectStore {
+        *self.last_commit.lock() = None;
+        &self.store
+    }
+
+    async fn get_commit(&self, path: &Path) -> Result<GetResult> {
+        let kept = self.last_commit.lock().clone().filter(|commit| commit.path == *path);
+        let ReadCommit { meta, bytes, .. } = match kept {
+            Some(commit) => commit,
+            None => {
+                let found = self.store.get(path).await?;
+                if found.meta.size > KEPT_COMMIT_BYTES_MAX {
+                    return Ok(found);
+                }
+                let commit = ReadCommit { path: path.clone(), meta: found.meta.clone(), bytes: found.bytes().await? };
+                self.last_commit.lock().insert(commit).clone()
+            }
+        };
+        let payload = GetResultPayload::Stream(Box::pin(stream::once(ready(Ok(bytes)))));
+        Ok(GetResult { payload, range: 0..meta.size, meta, attributes: Attributes::new() })
+    }
+}
 
 /// A checkpoint that is written in parts. They are collected, because the seal comes before the footer.
 #[derive(Debug)]
@@ -47,7 +94,7 @@ impl MultipartUpload for CheckpointUpload {
 
 impl fmt::Display for SealingStore {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(&self.0, f)
+        fmt::Display::fmt(&self.store, f)
     }
 }
 
@@ -59,45 +106,48 @@ impl ObjectStore for SealingStore {
             Some(LogFileKind::Checkpoint) => seal_parquet(Bytes::from(payload).into()).into(),
             _ => payload,
         };
-        self.0.put_opts(location, payload, opts).await
+        self.afresh().put_opts(location, payload, opts).await
     }
 
     async fn put_multipart_opts(&self, location: &Path, opts: PutMultipartOptions) -> Result<Box<dyn MultipartUpload>> {
         if log_file_kind(location) != Some(LogFileKind::Checkpoint) {
-            return self.0.put_multipart_opts(location, opts).await;
+            return self.afresh().put_multipart_opts(location, opts).await;
         }
         Ok(Box::new(CheckpointUpload { store: self.clone(), path: location.clone(), bytes: Vec::new() }))
     }
 
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
-        self.0.get_opts(location, options).await
+        if !options.head && options.range.is_none() && log_file_kind(location) == Some(LogFileKind::Commit) {
+            return self.get_commit(location).await;
+        }
+        self.store.get_opts(location, options).await
     }
 
     async fn get_ranges(&self, location: &Path, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
-        self.0.get_ranges(location, ranges).await
+        self.store.get_ranges(location, ranges).await
     }
 
     fn delete_stream(&self, locations: BoxStream<'static, Result<Path>>) -> BoxStream<'static, Result<Path>> {
-        self.0.delete_stream(locations)
+        self.afresh().delete_stream(locations)
     }
 
     fn list(&self, prefix: Option<&Path>) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.0.list(prefix)
+        self.afresh().list(prefix)
     }
 
     fn list_with_offset(&self, prefix: Option<&Path>, offset: &Path) -> BoxStream<'static, Result<ObjectMeta>> {
-        self.0.list_with_offset(prefix, offset)
+        self.afresh().list_with_offset(prefix, offset)
     }
 
     async fn list_with_delimiter(&self, prefix: Option<&Path>) -> Result<ListResult> {
-        self.0.list_with_delimiter(prefix).await
+        self.afresh().list_with_delimiter(prefix).await
     }
 
     async fn copy_opts(&self, from: &Path, to: &Path, options: CopyOptions) -> Result<()> {
-        self.0.copy_opts(from, to, options).await
+        self.afresh().copy_opts(from, to, options).await
     }
 
     async fn rename_opts(&self, from: &Path, to: &Path, options: RenameOptions) -> Result<()> {
-        self.0.rename_opts(from, to, options).await
+        self.afresh().rename_opts(from, to, options).await
     }
 }

@@ -1,13 +1,14 @@
-//! An object store that returns no byte of a sealed file without having verified it.
+//! An object store that returns no byte of a table's file without having verified it.
 
+use std::collections::HashMap;
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
 
 use async_trait::async_trait;
 use bytes::Bytes;
-use futures::StreamExt;
 use futures::stream::{self, BoxStream};
+use futures::{StreamExt, TryStreamExt};
 use granary_types::damage;
 use object_store::path::Path;
 use object_store::{
@@ -20,7 +21,7 @@ use quick_cache::sync::Cache;
 
 use crate::layout::is_granary_file_name;
 use crate::log_names::{LogFileKind, log_file_kind};
-use crate::seal::{BLOCK, Damaged, END_LEN, Layout, Seal, verify_commit};
+use crate::seal::{BLOCK, Content, Damaged, END_LEN, Layout, Seal, SealBuilder, verify_commit};
 
 /// A longer read is made in parts of this size, a multiple of the block.
 const PART: u64 = 16 << 20;
@@ -37,18 +38,21 @@ struct KnownFile {
     seal: Option<Seal>,
 }
 
+/// A path, and the content that it must have if another program wrote the file.
+type FileKey = (Path, Option<Content>);
+
 #[derive(Debug, Clone)]
 struct ByMemory;
 
-impl Weighter<Path, Arc<KnownFile>> for ByMemory {
-    fn weight(&self, _: &Path, file: &Arc<KnownFile>) -> u64 {
+impl Weighter<FileKey, Arc<KnownFile>> for ByMemory {
+    fn weight(&self, _: &FileKey, file: &Arc<KnownFile>) -> u64 {
         (ENTRY_BYTES + file.seal.as_ref().map_or(0, Seal::memory_bytes)) as u64
     }
 }
 
 /// The seals of the files that were read last. Clones share them.
 #[derive(Debug, Clone)]
-pub(super) struct Seals(Arc<Cache<Path, Arc<KnownFile>, ByMemory>>);
+pub(crate) struct Seals(Arc<Cache<FileKey, Arc<KnownFile>, ByMemory>>);
 
 impl Default for Seals {
     fn default() -> Self {
@@ -58,9 +62,11 @@ impl Default for Seals {
 
 /// The store.
 #[derive(Debug, Clone)]
-pub(super) struct VerifyingStore {
-    pub(super) store: Arc<dyn ObjectStore>,
-    pub(super) seals: Seals,
+pub(crate) struct VerifyingStore {
+    store: Arc<dyn ObjectStore>,
+    seals: Seals,
+    /// `None` if it verifies the files that have seals. Otherwise it verifies these files, and no others.
+    external: Option<Arc<HashMap<Path, Content>>>,
 }
 
 /// Bytes of a file that are not verified yet.
@@ -72,7 +78,7 @@ struct Fetched {
 }
 
 /// The error for a file whose bytes are not those that were written.
-pub(crate) fn damaged(path: &Path) -> Error {
+fn damaged(path: &Path) -> Error {
     Error::Generic { store: "table", source: damage::sentence(path.as_ref()).into() }
 }
 
@@ -88,6 +94,33 @@ fn cut(bytes: &Bytes, within: &Range<u64>, range: &Range<u64>) -> Option<Bytes> 
 }
 
 impl VerifyingStore {
+    /// Verifies the files that Granary wrote.
+    pub(super) fn new(store: Arc<dyn ObjectStore>, seals: Seals) -> Self {
+        Self { store, seals, external: None }
+    }
+
+    /// Verifies files of other programs. The first read of such a file reads all of it.
+    pub(crate) fn of_external(store: Arc<dyn ObjectStore>, seals: Seals, files: HashMap<Path, Content>) -> Self {
+        Self { store, seals, external: Some(Arc::new(files)) }
+    }
+
+    fn verifies_blocks(&self, path: &Path) -> bool {
+        self.external.as_ref().map_or_else(|| may_have_seal(path), |files| files.contains_key(path))
+    }
+
+    fn key(&self, path: &Path) -> FileKey {
+        (path.clone(), self.external.as_ref().and_then(|files| files.get(path).copied()))
+    }
+
+    async fn derive_seal(&self, path: &Path, content: Content) -> Result<Arc<KnownFile>> {
+        let found = self.store.get(path).await?;
+        let (meta, mut parts, mut builder) = (found.meta.clone(), found.into_stream(), SealBuilder::default());
+        while let Some(part) = parts.try_next().await? {
+            builder.update(&part);
+        }
+        Ok(Arc::new(KnownFile { meta, seal: Some(builder.finish(content).map_err(|Damaged| damaged(path))?) }))
+    }
+
     async fn fetch(&self, path: &Path, options: GetOptions) -> Result<Fetched> {
         let found = self.store.get_opts(path, options).await?;
         let (meta, attributes, range) = (found.meta.clone(), found.attributes.clone(), found.range.clone());
@@ -104,7 +137,14 @@ impl VerifyingStore {
 
     /// Readers begin with the footer, so `fetched` mostly has the seal.
     async fn know(&self, path: &Path, fetched: &Fetched) -> Result<Arc<KnownFile>> {
-        if let Some(known) = self.seals.0.get(path).filter(|known| known.meta == fetched.meta) {
+        let key = self.key(path);
+        if let Some(content) = key.1 {
+            if fetched.meta.size != content.size {
+                return Err(damaged(path));
+            }
+            return self.seals.0.get_or_insert_async(&key, self.derive_seal(path, content)).await;
+        }
+        if let Some(known) = self.seals.0.get(&key).filter(|known| known.meta == fetched.meta) {
             return Ok(known);
         }
         let size = fetched.meta.size;
@@ -120,7 +160,7 @@ impl VerifyingStore {
         let layout = layout.map_err(|Damaged| damaged(path))?;
         let seal = Seal::parse(layout, &self.bytes_of(path, end, layout.tail()).await?);
         let known = Arc::new(KnownFile { meta: fetched.meta.clone(), seal: seal.map_err(|Damaged| damaged(path))? });
-        self.seals.0.insert(path.clone(), Arc::clone(&known));
+        self.seals.0.insert(key, Arc::clone(&known));
         Ok(known)
     }
 
@@ -189,7 +229,7 @@ impl fmt::Display for VerifyingStore {
 #[async_trait]
 impl ObjectStore for VerifyingStore {
     async fn get_opts(&self, location: &Path, options: GetOptions) -> Result<GetResult> {
-        if !options.head && may_have_seal(location) {
+        if !options.head && self.verifies_blocks(location) {
             self.get_parquet(location, options).await
         } else if !options.head && options.range.is_none() && log_file_kind(location) == Some(LogFileKind::Commit) {
             self.get_commit(location, options).await
@@ -199,10 +239,10 @@ impl ObjectStore for VerifyingStore {
     }
 
     async fn get_ranges(&self, location: &Path, ranges: &[Range<u64>]) -> Result<Vec<Bytes>> {
-        if !may_have_seal(location) {
+        if !self.verifies_blocks(location) {
             return self.store.get_ranges(location, ranges).await;
         }
-        if let Some(known) = self.seals.0.get(location)
+        if let Some(known) = self.seals.0.get(&self.key(location))
             && let Some(parts) = self.get_known(location, &known, ranges).await?
         {
             return Ok(parts);

@@ -6,7 +6,7 @@ use granary_offline_store::{CommitOutcome, Error, OffsetMove, Options, Warehouse
 use granary_test_object_store::{ALWAYS, Fault, FaultyStore, is_commit};
 use url::Url;
 
-use crate::support::{append, group, memory_warehouse, sequences, simple, stream, warehouse};
+use crate::support::{append, group, memory_warehouse, sequences, set_property, simple, stream, warehouse};
 
 #[tokio::test]
 async fn a_commit_moves_the_offsets_of_all_its_streams() {
@@ -33,6 +33,31 @@ async fn a_commit_moves_the_offsets_of_all_its_streams() {
     let half = [moves[0], OffsetMove { stream: stream(2), expected: 9, new: 10 }];
     assert_eq!(table.append(&files, &half).await.expect("looked up"), CommitOutcome::Conflict);
     assert_eq!(sequences(&mut table).await, [4, 9]);
+}
+
+#[tokio::test]
+async fn a_writer_follows_flushes_without_loading_files_and_loads_all_other_commits() {
+    let (store, group) = (FaultyStore::default(), group());
+    let warehouse = warehouse(Arc::new(store.clone())).await;
+    let [mut table, mut other] =
+        [warehouse.table(&group).await, warehouse.table(&group).await].map(|it| it.expect("a table"));
+    for new in 1..=6 {
+        let before = store.requests.borrow().all;
+        let files = table.write_files(vec![simple(&group, stream(1), new, "a", 8)]).await.expect("files");
+        let outcome = table.append(&files, &[OffsetMove { stream: stream(1), expected: new - 1, new }]).await;
+        assert!(matches!(outcome, Ok(CommitOutcome::Committed(_))), "{outcome:?}");
+        table.follow_flushes().await.expect("followed");
+        assert_eq!(table.durable_offsets(&[stream(1)]).await.expect("offsets")[&stream(1)], new);
+        if new == 3 {
+            assert_eq!((table.version(), store.requests.borrow().all - before), (0, 5));
+            other.refresh().await.expect("refreshed");
+            set_property(&mut other, "team", Some("risk")).await;
+            table.follow_flushes().await.expect("followed");
+            assert_eq!(table.version(), 4);
+        }
+    }
+    assert_eq!(sequences(&mut table).await, [1, 2, 3, 4, 5, 6]);
+    warehouse.check_witness(&group, Some(&table)).await.expect("the checksum over the commits holds");
 }
 
 #[tokio::test]

@@ -49,6 +49,7 @@ async fn a_local_warehouse_is_a_tree_of_buckets_with_hive_directories() {
     // A new process finds the same.
     let warehouse = Warehouse::open(&url, Options::default()).await.expect("again");
     let mut table = warehouse.table(&group).await.expect("the same table");
+    table.refresh().await.expect("refreshed");
     assert_eq!(table.durable_offsets(&[stream(1)]).await.expect("offsets")[&stream(1)], 2);
     assert_eq!(sequences(&mut table).await, [1, 2]);
 }

@@ -1,9 +1,7 @@
-//! Refuses to read imported files that another program has changed since the table's last scan for external files.
+//! Refuses to read files of other programs that are not as the table's log describes them.
 //!
-//! * A file that was overwritten with the same size would be read with the statistics and the cached footer of its old content. So each
-//!   read of an imported file is checked, also while the query runs. A file that the query skips needs no check, because it is skipped
-//!   for the content that the table's version has.
-//! * A file that a scrub has found damaged is refused.
+//! * Each read of such a file is verified. A file that the query skips needs no check, because it is skipped for the
+//!   content that the table's version has.
 //! * If another Delta writer has mixed several imports into one file, the write times and expiries of its rows are not known. So a scan
 //!   that needs them is refused.
 
@@ -17,6 +15,7 @@ use datafusion::catalog::{Session, TableProvider};
 use datafusion::common::tree_node::{Transformed, TreeNode};
 use datafusion::common::{Column, Statistics};
 use datafusion::datasource::listing::PartitionedFile;
+use datafusion::datasource::physical_plan::parquet::DefaultParquetFileReaderFactory;
 use datafusion::datasource::physical_plan::{FileScanConfigBuilder, ParquetFileReaderFactory, ParquetSource};
 use datafusion::datasource::source::DataSourceExec;
 use datafusion::error::{DataFusionError, Result};
@@ -29,7 +28,7 @@ use datafusion::physical_plan::ExecutionPlan;
 use datafusion::physical_plan::metrics::ExecutionPlanMetricsSet;
 use futures::future::BoxFuture;
 use granary_offline_store::{ImportedContent, OfflineTable};
-use granary_types::damage;
+use object_store::ObjectStore;
 use object_store::path::Path;
 
 use super::FILE;
@@ -69,11 +68,15 @@ impl CheckedImports {
         }
     }
 
-    fn with_checked_readers(&self, scan: &DataSourceExec, damaged: &[Path]) -> Option<Arc<dyn ExecutionPlan>> {
+    fn with_checked_readers(
+        &self,
+        scan: &DataSourceExec,
+        store: &Arc<dyn ObjectStore>,
+    ) -> Option<Arc<dyn ExecutionPlan>> {
         let (config, source) = scan.downcast_to_file_source::<ParquetSource>()?;
         let factory = Arc::clone(source.parquet_file_reader_factory()?);
-        let factory =
-            Arc::new(CheckedReaderFactory { factory, contents: Arc::clone(&self.contents), damaged: damaged.to_vec() });
+        let verifying = DefaultParquetFileReaderFactory::new(Arc::clone(store));
+        let factory = Arc::new(CheckedReaderFactory { factory, verifying, contents: Arc::clone(&self.contents) });
         let source = Arc::new(source.clone().with_parquet_file_reader_factory(factory));
         let config = FileScanConfigBuilder::from(config.clone()).with_source(source).build();
         Some(Arc::new(scan.clone().with_data_source(Arc::new(config))))
@@ -93,12 +96,9 @@ impl CheckedImports {
             if plan.schema().index_of(FILE).is_ok() || filters.iter().any(|it| it.column_refs().iter().any(is_file)) {
                 self.table.check_import_stamps().await.map_err(Error::from)?;
             }
-            let damaged = match self.contents.is_empty() {
-                true => Vec::new(),
-                false => self.table.damaged_imports().await.map_err(Error::from)?,
-            };
+            let store = self.table.file_store().map_err(Error::from)?;
             let rewrite = |node: Arc<dyn ExecutionPlan>| {
-                let checked = node.downcast_ref().and_then(|scan| self.with_checked_readers(scan, &damaged));
+                let checked = node.downcast_ref().and_then(|scan| self.with_checked_readers(scan, &store));
                 Ok(checked.map_or(Transformed::no(node), Transformed::yes))
             };
             Ok(plan.transform_up(rewrite)?.data)
@@ -129,66 +129,56 @@ impl TableProvider for CheckedImports {
 #[derive(Debug)]
 struct CheckedReaderFactory {
     factory: Arc<dyn ParquetFileReaderFactory>,
+    /// Takes paths below the table.
+    verifying: DefaultParquetFileReaderFactory,
     contents: Arc<HashMap<Path, ImportedContent>>,
-    /// Paths below the table.
-    damaged: Vec<Path>,
 }
 
 impl ParquetFileReaderFactory for CheckedReaderFactory {
     fn create_reader(
         &self,
         partition_index: usize,
-        file: PartitionedFile,
+        mut file: PartitionedFile,
         metadata_size_hint: Option<usize>,
         metrics: &ExecutionPlanMetricsSet,
     ) -> Result<Box<dyn AsyncFileReader + Send>> {
-        let content = self.contents.get(&file.object_meta.location).cloned();
-        if content.as_ref().is_some_and(|it| self.damaged.contains(it.path())) {
-            return Err(DataFusionError::External(damage::sentence(file.object_meta.location.as_ref()).into()));
-        }
-        let reader = self.factory.create_reader(partition_index, file, metadata_size_hint, metrics)?;
-        Ok(match content {
-            Some(content) => Box::new(CheckedReader { reader, content }),
-            None => reader,
-        })
+        let Some(content) = self.contents.get(&file.object_meta.location).cloned() else {
+            return self.factory.create_reader(partition_index, file, metadata_size_hint, metrics);
+        };
+        file.object_meta.location = content.path().clone();
+        let reader = self.verifying.create_reader(partition_index, file, metadata_size_hint, metrics)?;
+        Ok(Box::new(CheckedReader { reader, content }))
     }
 }
 
+/// Tells a file that was overwritten from a damaged one.
 struct CheckedReader {
     reader: Box<dyn AsyncFileReader + Send>,
     content: ImportedContent,
 }
 
-impl CheckedReader {
-    async fn check(&mut self) -> ParquetResult<()> {
+async fn explained<T>(read: BoxFuture<'_, ParquetResult<T>>, content: &ImportedContent) -> ParquetResult<T> {
+    let result = read.await;
+    if result.is_err() {
         let failed = |error| ParquetError::External(Box::new(DataFusionError::from(Error::Table(error))));
-        self.content.check().await.map_err(failed)
+        content.check().await.map_err(failed)?;
     }
+    result
 }
 
 impl AsyncFileReader for CheckedReader {
     fn get_bytes(&mut self, range: Range<u64>) -> BoxFuture<'_, ParquetResult<Bytes>> {
-        Box::pin(async move {
-            let bytes = self.reader.get_bytes(range).await;
-            self.check().await.and(bytes)
-        })
+        Box::pin(explained(self.reader.get_bytes(range), &self.content))
     }
 
     fn get_byte_ranges(&mut self, ranges: Vec<Range<u64>>) -> BoxFuture<'_, ParquetResult<Vec<Bytes>>> {
-        Box::pin(async move {
-            let bytes = self.reader.get_byte_ranges(ranges).await;
-            self.check().await.and(bytes)
-        })
+        Box::pin(explained(self.reader.get_byte_ranges(ranges), &self.content))
     }
 
-    /// Checks first, so that the footer of other content does not get into the cache.
     fn get_metadata<'a>(
         &'a mut self,
         options: Option<&'a ArrowReaderOptions>,
     ) -> BoxFuture<'a, ParquetResult<Arc<ParquetMetaData>>> {
-        Box::pin(async move {
-            self.check().await?;
-            self.reader.get_metadata(options).await
-        })
+        Box::pin(explained(self.reader.get_metadata(options), &self.content))
     }
 }
