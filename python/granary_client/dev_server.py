@@ -71,7 +71,7 @@ class DevServer:
         self.data_dir = Path(data_dir or tempfile.mkdtemp(prefix="granary-dev-")).absolute()
         self.data_dir.mkdir(parents=True, exist_ok=True)
         self._log = (self.data_dir / "dev.log").open("w+b")
-        command = [binary, "dev", "--flush-on-wait", "--listen", "127.0.0.1:0", "--data-dir", str(self.data_dir)]
+        command = [binary, "dev", "--listen", "127.0.0.1:0", "--data-dir", str(self.data_dir)]
         if not (self.data_dir / "dev.json").exists():
             command += ["--shards", "1"]
         command += ["--nodes", "1", *(f"--set={key}={value}" for key, value in settings.items())]

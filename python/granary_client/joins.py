@@ -43,7 +43,7 @@ def join_options(
     pin: bool,
 ) -> wire.TrainingSetOptions:
     """Checks the arguments of `Store.training_set`."""
-    options = wire.TrainingSetOptions(cut_off_column=cut_off, only_written_by_cut_off=only_written_by_cut_off)
+    options = wire.TrainingSetOptions(cut_off_column=cut_off, only_written_by_cut_off=only_written_by_cut_off, no_wait=True)
     if name is not None:
         options.save.CopyFrom(wire.SaveOptions(name=name, pin=pin))
     elif pin:

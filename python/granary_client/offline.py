@@ -25,8 +25,8 @@ _WAIT = Method(_SERVICE + "WaitForOffline", wire.WaitForOfflineResponse)
 
 
 def sql(statement: str, timeout: float) -> Call[Table]:
-    """Runs a SELECT."""
-    return Call(_SQL, wire.SqlRequest(sql=statement), lambda batches: Table(read_batches(batches)), timeout)
+    """Runs a SELECT, without waiting for the offline store: `wait` does that."""
+    return Call(_SQL, wire.SqlRequest(sql=statement, no_wait=True), lambda batches: Table(read_batches(batches)), timeout)
 
 
 def read_batches(batches: Iterable[wire.ArrowBatch]) -> pyarrow.Table:
@@ -76,7 +76,7 @@ def history(schema: Schema, condition: str, as_of: AsOf | None, timeout: float) 
         rows = read_batches(batches)
         return Table(rows.select([name for name in rows.column_names if not name.startswith("granary_")]))
 
-    return Call(_SQL, wire.SqlRequest(sql=statement), parse, timeout)
+    return Call(_SQL, wire.SqlRequest(sql=statement, no_wait=True), parse, timeout)
 
 
 def is_record(schema: Schema, identifier: str) -> str:

@@ -113,7 +113,7 @@ impl Client {
             v1::WaitForOfflineRequest { feature_group: String::new(), timeout_ms: 60_000, reads: String::new() };
         assert!(query.wait_for_offline(request).await.expect("waits").into_inner().caught_up, "offline is behind");
         let sql = format!("SELECT \"user\", number, count(*) AS n FROM \"{group}\" GROUP BY \"user\", number");
-        let mut answers = query.sql(v1::SqlRequest { sql }).await.expect("a query").into_inner();
+        let mut answers = query.sql(v1::SqlRequest { sql, no_wait: true }).await.expect("a query").into_inner();
         let mut found: BTreeMap<(String, u64), i64> = BTreeMap::new();
         while let Some(message) = answers.message().await.expect("an answer") {
             read_counts(&message.ipc, &mut found);

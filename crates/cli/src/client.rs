@@ -117,7 +117,7 @@ impl Client {
     /// # Errors
     /// The error of the call.
     pub(crate) async fn sql(&self, sql: &str) -> anyhow::Result<Vec<RecordBatch>> {
-        let response = self.query.clone().sql(v1::SqlRequest { sql: sql.to_owned() }).await;
+        let response = self.query.clone().sql(v1::SqlRequest { sql: sql.to_owned(), no_wait: true }).await;
         self.batches(response).await
     }
 }

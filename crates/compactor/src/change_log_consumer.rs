@@ -3,8 +3,8 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
 
-use granary_proto::convert::stream_from_wire;
-use granary_proto::internal::{ReadSegmentsResponse, Segment};
+use granary_proto::convert::{stream_from_wire, stream_to_wire};
+use granary_proto::internal::{AcknowledgeRequest, ReadSegmentsResponse, Segment};
 use granary_runtime::{Backoff, Runtime};
 use granary_types::invariants::{Invariant, check};
 use granary_types::{FeatureGroupId, ShardId, StreamId};
@@ -38,6 +38,9 @@ pub(crate) struct ChangeLogConsumer {
     pub(crate) missed_index: u64,
     buffered_bytes: usize,
     buffered_since: Option<Instant>,
+    last_read_at: Option<Instant>,
+    /// Some feature groups are committed up to a later event than the others, and the leader does not know it yet.
+    pub(crate) flushed_groups: Option<(Vec<FeatureGroupId>, u64)>,
     /// The budget of the change log, as a replica has reported it; 0 for no bound.
     budget_bytes: u64,
     /// The size of the new events in a recent response. It decays with each response that has fewer.
@@ -71,6 +74,8 @@ impl ChangeLogConsumer {
             missed_index: 0,
             buffered_bytes: 0,
             buffered_since: None,
+            last_read_at: None,
+            flushed_groups: None,
             budget_bytes: 0,
             last_read_bytes: 0,
             acknowledged: 0,
@@ -102,7 +107,7 @@ impl ChangeLogConsumer {
         (1..=self.buffered_bytes as u64 * BUDGET_DIVISOR).contains(&self.budget_bytes)
     }
 
-    /// When the oldest buffered event was read.
+    /// The last read before that of the oldest buffered event, which may have waited since then.
     pub(crate) fn buffered_since(&self) -> Option<Instant> {
         self.buffered_since
     }
@@ -180,11 +185,12 @@ impl ChangeLogConsumer {
                 return Err(Error::Gap { stream: self.stream, expected, got });
             }
             new_bytes += segment.events.len();
-            self.buffered_since.get_or_insert(now);
+            self.buffered_since.get_or_insert(self.last_read_at.unwrap_or(now));
             self.buffered_index = response.applied_index;
             self.segments.push_back(segment);
         }
         self.buffered_bytes += new_bytes;
+        self.last_read_at = Some(now);
         Ok(new_bytes)
     }
 
@@ -210,6 +216,18 @@ impl ChangeLogConsumer {
         self.advance(committed);
         self.round_backoff.reset();
         self.blocked_at = blocked_at;
+    }
+
+    /// What the leader does not know yet, if anything.
+    pub(crate) fn acknowledgement(&self) -> Option<AcknowledgeRequest> {
+        let (groups, flushed_sequence) = self.flushed_groups.clone().unwrap_or_default();
+        (self.acknowledged < self.committed() || !groups.is_empty()).then(|| AcknowledgeRequest {
+            stream: Some(stream_to_wire(self.stream)),
+            sequence: self.committed(),
+            flushed_groups: groups.into_iter().map(|group| group.0).collect(),
+            flushed_sequence,
+            held_groups: self.held.iter().map(|group| group.0).collect(),
+        })
     }
 
     /// Records that a flush has left out the events of these groups. The time counts once the other groups have caught up.
@@ -286,6 +304,7 @@ mod tests {
             last_sequence: 100,
             trimmed_groups: Vec::new(),
             budget_bytes: 100,
+            flushed_sequence: 0,
             held: None,
         }
     }

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use granary_catalog::CatalogView;
 use granary_proto::MESSAGE_LEN_MAX;
-use granary_proto::convert::stream_to_wire;
 use granary_proto::internal::acknowledge_response::Result as Acknowledged;
 use granary_proto::internal::change_log_client::ChangeLogClient;
 use granary_proto::internal::{AcknowledgeRequest, ReadSegmentsRequest, ReadSegmentsResponse};
@@ -14,7 +13,7 @@ use granary_shard_client::{
     Deadline, Hedging, Metrics, ReplicaCallError, ReplicaClient, ReplicaPolicy, Settings, not_leader,
 };
 use granary_transport::Channel;
-use granary_types::{Error, ErrorKind, ShardId, StreamId};
+use granary_types::{Error, ErrorKind, ShardId};
 use tokio::sync::watch;
 
 /// Calls the change-log services of the nodes.
@@ -40,35 +39,33 @@ impl ChangeLogReader {
         Self { replicas, runtime: runtime.clone(), call_timeout }
     }
 
-    /// Reads sealed segments from any replica of the shard. The replicas take turns, because one that is cut off from
-    /// the others never has new events.
+    /// Reads sealed segments from a replica of the shard. With `Any` the replicas take turns, because one that is cut
+    /// off from the others never has new events.
     ///
     /// # Errors
     /// The error of the last replica, if none responded.
-    pub(crate) async fn read_segments(&self, request: ReadSegmentsRequest) -> Result<ReadSegmentsResponse, Error> {
+    pub(crate) async fn read_segments(
+        &self,
+        request: ReadSegmentsRequest,
+        policy: ReplicaPolicy,
+    ) -> Result<ReadSegmentsResponse, Error> {
         // Short, because buffered events of all streams wait for the reads. A second replica is called in time anyway.
         let deadline = Deadline(self.runtime.instant() + self.call_timeout);
-        let response = self.replicas.call(ShardId(request.shard), ReplicaPolicy::Any, deadline, |channel| {
+        let response = self.replicas.call(ShardId(request.shard), policy, deadline, |channel| {
             let request = request.clone();
             async move { Ok(change_log(channel).read_segments(request).await?.into_inner()) }
         });
         response.await.map(|response| response.response).map_err(|failed| failed.error.into_error())
     }
 
-    /// Reports to the shard's leader that the stream is committed up to `sequence`, except for `held_groups`.
+    /// Reports to the shard's leader how far its stream is committed.
     ///
     /// # Errors
     /// The error of the last replica, if no leader responded.
-    pub(crate) async fn acknowledge(
-        &self,
-        stream: StreamId,
-        sequence: u64,
-        held_groups: Vec<u32>,
-    ) -> Result<(), Error> {
+    pub(crate) async fn acknowledge(&self, shard: ShardId, request: AcknowledgeRequest) -> Result<(), Error> {
         // Leaves time for a second and a third replica if the first one hangs.
         let deadline = Deadline(self.runtime.instant() + 3 * self.call_timeout);
-        let request = AcknowledgeRequest { stream: Some(stream_to_wire(stream)), sequence, held_groups };
-        let response = self.replicas.call(stream.shard, ReplicaPolicy::Leader, deadline, |channel| {
+        let response = self.replicas.call(shard, ReplicaPolicy::Leader, deadline, |channel| {
             let request = request.clone();
             async move {
                 match change_log(channel).acknowledge(request).await?.into_inner().result {

@@ -1,6 +1,6 @@
 //! Writes buffered change-log events to the offline tables, and returns how far each stream may be acknowledged.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use futures::{StreamExt, stream};
@@ -16,6 +16,7 @@ use crate::change_log_consumer::{ChangeLogConsumer, HOLD_FOR};
 use crate::commit::{CommittedBatch, TableBatch, TableWriter};
 use crate::decode::{BlockedEvent, DecodedEvents, decode};
 use crate::failpoint::Failpoint;
+use crate::flush_requests::FlushScope;
 use crate::tables::Tables;
 use crate::trim_points::TrimPoints;
 
@@ -24,6 +25,8 @@ use crate::trim_points::TrimPoints;
 pub(crate) enum FlushOutcome {
     /// Every event up to `until` is in a commit whose offsets were read back (CL-3), or is of a held group.
     Committed { until: u64, blocked: Option<BlockedEvent>, held: Vec<FeatureGroupId> },
+    /// The same for the events of these groups. The others were not in the scope.
+    CommittedGroups { until: u64, groups: Vec<FeatureGroupId> },
     /// The change log could not be decoded, or a table that holds events of the stream failed. This is logged already.
     Failed,
 }
@@ -31,16 +34,20 @@ pub(crate) enum FlushOutcome {
 /// Decodes the events of some streams, commits them to their tables, and reads the offsets back.
 pub(crate) async fn flush(
     consumers: &[&ChangeLogConsumer],
+    scope: &FlushScope,
     catalog: &Arc<CatalogView>,
     tables: &mut Tables,
     writer: &TableWriter,
 ) -> HashMap<StreamId, FlushOutcome> {
     let mut outcomes = HashMap::new();
-    let mut decoded = Vec::new();
+    let (mut decoded, mut partial) = (Vec::new(), HashSet::new());
     for consumer in consumers {
         match decode_off_thread(consumer, catalog, &writer.runtime).await {
             Ok(mut events) => {
                 events.groups.retain(|group, _| !consumer.held.contains(group));
+                if events.groups.extract_if(.., |group, _| !scope.contains(*group)).count() > 0 {
+                    partial.insert(consumer.stream);
+                }
                 decoded.push(events);
             }
             Err(error) => {
@@ -59,7 +66,8 @@ pub(crate) async fn flush(
     held.iter().for_each(|group| tables.failing.keep_until(*group, next_failure));
     writer.settings.reached(Failpoint::ReadBack).await;
     for stream in streams {
-        outcomes.insert(stream.stream, stream.outcome(&committed, &held));
+        let is_partial = partial.contains(&stream.stream);
+        outcomes.insert(stream.stream, stream.outcome(is_partial, &committed, &held));
     }
     for CommittedBatch { table, .. } in committed.into_values() {
         writer.rewrites.note_flush(table.group().id);
@@ -155,9 +163,19 @@ async fn commit_all(
 
 impl FlushedStream {
     /// The stream is committed if every table with events of it has an offset that covers them, or is held.
-    fn outcome(mut self, committed: &HashMap<FeatureGroupId, CommittedBatch>, held: &[FeatureGroupId]) -> FlushOutcome {
+    fn outcome(
+        mut self,
+        is_partial: bool,
+        committed: &HashMap<FeatureGroupId, CommittedBatch>,
+        held: &[FeatureGroupId],
+    ) -> FlushOutcome {
         let held = held.iter().copied().filter(|group| self.last_events.remove(group).is_some()).collect();
-        let success = FlushOutcome::Committed { until: self.until, blocked: self.blocked, held };
+        let success = match is_partial {
+            true => {
+                FlushOutcome::CommittedGroups { until: self.until, groups: self.last_events.keys().copied().collect() }
+            }
+            false => FlushOutcome::Committed { until: self.until, blocked: self.blocked, held },
+        };
         if is_planted(Mutant::AcknowledgesUncommitted) {
             return success;
         }

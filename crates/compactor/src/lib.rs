@@ -46,6 +46,7 @@ mod error;
 mod external_files;
 mod failpoint;
 mod flush;
+mod flush_requests;
 mod iceberg;
 mod maintenance;
 mod metadata;

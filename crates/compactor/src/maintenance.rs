@@ -12,6 +12,7 @@ use granary_catalog::CatalogView;
 use granary_offline_store::{OfflineTable, OptimizeScope, Warehouse};
 use granary_proto::internal::ReadSegmentsRequest;
 use granary_runtime::Runtime;
+use granary_shard_client::ReplicaPolicy;
 use granary_types::{FeatureGroup, FeatureGroupId, FeatureGroupStatus, Granularity, with_causes};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, watch};
@@ -155,7 +156,7 @@ async fn read_trim_points(
         // No sequence number is higher, so the response has no events.
         let after_sequence = i64::MAX.cast_unsigned();
         let request = ReadSegmentsRequest { shard: shard.id.0, after_sequence, ..Default::default() };
-        let response = reader.read_segments(request).await;
+        let response = reader.read_segments(request, ReplicaPolicy::Any).await;
         let response = response.map_err(|source| Error::ReadChangeLog { stream, source })?;
         trim_points.record(stream, &response);
     }

@@ -12,6 +12,7 @@ use granary_catalog::CatalogView;
 use granary_offline_store::Warehouse;
 use granary_proto::internal::{self, ReadSegmentsRequest, ReadSegmentsResponse};
 use granary_runtime::{Runtime, TaskKind};
+use granary_shard_client::ReplicaPolicy;
 use granary_types::{ShardId, StreamId, with_causes};
 use parking_lot::Mutex;
 use prometheus::Registry;
@@ -29,6 +30,7 @@ use crate::commit::TableWriter;
 use crate::external_files::FileImporter;
 use crate::failpoint::Failpoint;
 use crate::flush::{FlushOutcome, flush};
+use crate::flush_requests::{FlushRequests, FlushScope};
 use crate::maintenance::{OptimizeTrigger, TableMaintainer};
 use crate::metadata::MetadataPublisher;
 use crate::metrics::Metrics;
@@ -55,6 +57,11 @@ const WARNING_INTERVAL: Duration = Duration::from_secs(60);
 /// How long a flush waits for the backup. The streams that it lacks by then are left to a later flush.
 const BACKUP_WAIT: Duration = Duration::from_secs(3);
 
+/// After a flush that readers have asked for, the next such flush waits this long, and as long as that one took.
+const REQUESTED_FLUSH_PAUSE: Duration = Duration::from_millis(100);
+/// The time in which the requests of one reader arrive from all shards.
+const REQUESTS_SPREAD: Duration = Duration::from_millis(10);
+
 /// The name of a task, and its work.
 type Task = (&'static str, BoxFuture<'static, ()>);
 
@@ -70,6 +77,9 @@ pub struct Compactor {
     tables: Tables,
     writer: TableWriter,
     coverage: Coverage,
+    flush_requests: FlushRequests,
+    /// Requests wait until then.
+    next_requested_flush: Instant,
     /// The tasks that run next to the rounds, with their names, until they are started.
     tasks: Mutex<Vec<Task>>,
     /// Until it is started.
@@ -128,6 +138,8 @@ impl Compactor {
         };
         let mut tasks = table_tasks(&catalog, &tables, &writer, publisher);
         tasks.push(("store-catalog", copier.run().boxed()));
+        let flush_requests = FlushRequests::default();
+        tasks.push(("flush-requests", flush_requests.clone().fetch(runtime.clone(), catalog.clone()).boxed()));
         let (coverage, mut backup_metrics) = (Coverage::default(), None);
         if let Some(settings) = settings.backup.clone() {
             coverage.reset(settings.is_enabled);
@@ -141,6 +153,8 @@ impl Compactor {
         }
         Ok(Self {
             coverage,
+            flush_requests,
+            next_requested_flush: runtime.instant(),
             reader: ChangeLogReader::new(&runtime, catalog.clone(), settings.call_timeout),
             consumers: BTreeMap::new(),
             tables,
@@ -183,8 +197,7 @@ impl Compactor {
     }
 
     async fn run_rounds(&mut self) {
-        let (mut is_busy, mut catalog_version) = (true, None);
-        let mut is_flush_requested = false;
+        let (mut is_busy, mut catalog_version, mut last_round) = (true, None, self.runtime.instant());
         for round in 0..usize::MAX {
             let catalog = self.catalog.borrow_and_update().clone();
             self.update_consumers(&catalog);
@@ -196,23 +209,35 @@ impl Compactor {
                 self.tables.remove_dropped(&catalog);
                 self.writer.flushes.remove_dropped(&catalog);
             }
+            let began = self.runtime.instant();
+            let requested = if began >= self.next_requested_flush { self.flush_requests.take() } else { None };
             // Slots are hashed, so a few streams show whether all of them have much to read.
-            let in_turns =
-                !is_busy && !is_flush_requested && !self.is_flush_due(&catalog, self.settings.flush_interval);
+            let was_away = began >= std::mem::replace(&mut last_round, began) + self.settings.flush_interval;
+            let in_turns = !is_busy && !was_away && requested.is_none() && !self.is_flush_due(&catalog);
             let turns =
                 if in_turns { self.consumers.len().div_ceil(STREAMS_PER_POLL).clamp(1, POLL_TURNS_MAX) } else { 1 };
-            let new_bytes = self.read_change_logs(round % turns, turns).await;
+            // A follower may not have sealed the awaited events yet.
+            let policy = if requested.is_some() { ReplicaPolicy::Leader } else { ReplicaPolicy::Any };
+            let new_bytes = self.read_change_logs(round % turns, turns, policy).await;
             let has_filled =
                 self.consumers.values().any(|one| one.is_urgent() || one.buffered_bytes() >= self.buffer_share());
             is_busy = new_bytes * turns > self.settings.flush_bytes / 4;
-            let age_max = if is_flush_requested { Duration::ZERO } else { self.settings.flush_interval };
-            if self.is_flush_due(&catalog, age_max) {
-                self.flush(&catalog).await;
+            if self.is_flush_due(&catalog) {
+                self.flush(&catalog, &FlushScope::default()).await;
+            } else if let Some(scope) = &requested {
+                self.flush(&catalog, scope).await;
             }
             self.acknowledge().await;
+            if requested.is_some() {
+                let now = self.runtime.instant();
+                self.next_requested_flush = now + REQUESTED_FLUSH_PAUSE.max(now - began);
+                // A reader that still waits asks again.
+                self.flush_requests.take();
+            }
             self.update_metrics();
-            let expects_more = is_busy || (has_filled && new_bytes > 0);
-            is_flush_requested = if expects_more { false } else { self.wait_for_poll().await };
+            if !(is_busy || has_filled && new_bytes > 0) {
+                self.wait_for_poll().await;
+            }
         }
     }
 
@@ -231,7 +256,7 @@ impl Compactor {
     }
 
     /// Reads one in `turns` of the streams and the hot ones, if they may buffer more. Returns the size of the new events in bytes.
-    async fn read_change_logs(&mut self, turn: usize, turns: usize) -> usize {
+    async fn read_change_logs(&mut self, turn: usize, turns: usize, policy: ReplicaPolicy) -> usize {
         let (now, share) = (self.runtime.instant(), self.buffer_share());
         let is_hot = |one: &ChangeLogConsumer| one.last_read_bytes >= share / HOT_STREAM_DIVISOR;
         let all = self.consumers.values().enumerate();
@@ -245,8 +270,9 @@ impl Compactor {
                 max_bytes: u32::try_from(share - consumer.buffered_bytes()).unwrap_or(u32::MAX),
                 trimmed_groups_after: self.tables.trim_points.complete_until(stream),
                 failing_tables: Some(internal::FailingTables { lines: self.tables.failing.lines() }),
+                awaited: None,
             };
-            let read = self.reader.read_segments(request);
+            let read = self.reader.read_segments(request, policy);
             async move { (stream, read.await) }
         });
         let reads: Vec<_> = reads.collect();
@@ -300,9 +326,9 @@ impl Compactor {
             && (consumer.missed_index == 0 || self.coverage.covers(consumer.stream, consumer.missed_index))
     }
 
-    /// Whether enough events are buffered, or events are buffered for `age_max`.
-    fn is_flush_due(&self, catalog: &CatalogView, age_max: Duration) -> bool {
-        let (now, share) = (self.runtime.instant(), self.buffer_share());
+    /// Whether enough events are buffered, or events have waited for the flush interval.
+    fn is_flush_due(&self, catalog: &CatalogView) -> bool {
+        let (now, share, age_max) = (self.runtime.instant(), self.buffer_share(), self.settings.flush_interval);
         let ready = || self.consumers.values().filter(|consumer| self.may_flush(consumer, now, catalog));
         let is_old =
             |consumer: &ChangeLogConsumer| consumer.buffered_since().is_some_and(|since| now >= since + age_max);
@@ -312,7 +338,7 @@ impl Compactor {
             || ready().any(|one| is_old(one) || one.is_urgent() || one.buffered_bytes() >= share)
     }
 
-    async fn flush(&mut self, catalog: &Arc<CatalogView>) {
+    async fn flush(&mut self, catalog: &Arc<CatalogView>, scope: &FlushScope) {
         let (started, timer) = (self.runtime.instant(), self.metrics.flush_seconds.start_timer());
         let ready = self.consumers.values().filter(|consumer| self.may_flush(consumer, started, catalog));
         let mut ready: Vec<_> = ready.collect();
@@ -321,7 +347,7 @@ impl Compactor {
             .extract_if(.., |it| !self.coverage.covers(it.stream, it.buffered_index))
             .map(|it| it.stream)
             .collect();
-        let outcomes = flush(&ready, catalog, &mut self.tables, &self.writer).await;
+        let outcomes = flush(&ready, scope, catalog, &mut self.tables, &self.writer).await;
         timer.observe_duration();
         for consumer in self.consumers.values_mut().filter(|consumer| missed.contains(&consumer.stream)) {
             consumer.missed_index = consumer.buffered_index;
@@ -337,6 +363,10 @@ impl Compactor {
                     consumer.flushed(until, blocked.map(|_| catalog.version));
                     consumer.hold(held, self.runtime.instant());
                 }
+                FlushOutcome::CommittedGroups { until, groups } => {
+                    let consumer = self.consumers.get_mut(&stream).expect("only streams with a consumer are flushed");
+                    consumer.flushed_groups = Some((groups, until));
+                }
                 FlushOutcome::Failed => self.restart(stream),
             }
         }
@@ -345,11 +375,10 @@ impl Compactor {
     /// Reports to each shard how far the offsets of its stream were read back. Repeated in every round until its leader
     /// has responded.
     async fn acknowledge(&mut self) {
-        let behind = self.consumers.values().filter(|consumer| consumer.acknowledged < consumer.committed());
-        let calls = behind.map(|consumer| {
+        let calls = self.consumers.values().filter_map(|consumer| {
             let (stream, sequence) = (consumer.stream, consumer.committed());
-            let call = self.reader.acknowledge(stream, sequence, consumer.held.iter().map(|group| group.0).collect());
-            async move { (stream, sequence, call.await) }
+            let call = self.reader.acknowledge(stream.shard, consumer.acknowledgement()?);
+            Some(async move { (stream, sequence, call.await) })
         });
         let calls: Vec<_> = calls.collect();
         let results: Vec<_> = stream::iter(calls).buffer_unordered(CALLS_IN_FLIGHT).collect().await;
@@ -357,7 +386,7 @@ impl Compactor {
             let consumer = self.consumers.get_mut(&stream).expect("only streams with a consumer are acknowledged");
             match result {
                 Ok(()) => {
-                    consumer.acknowledged = sequence;
+                    (consumer.acknowledged, consumer.flushed_groups) = (sequence, None);
                     self.settings.reached(Failpoint::Acknowledged).await;
                 }
                 Err(error) if self.acknowledge_warnings.allows(self.runtime.instant()) => {
@@ -386,18 +415,23 @@ impl Compactor {
         }
     }
 
-    /// Waits for the next poll, a change of the catalog, or a request to flush. Returns whether a flush is requested.
-    async fn wait_for_poll(&mut self) -> bool {
+    /// Waits for the next poll, a change of the catalog, or a request to flush.
+    async fn wait_for_poll(&mut self) {
         let changed = async {
             if self.catalog.changed().await.is_err() {
                 // The task that updates the catalog has ended, which happens only on shutdown.
                 std::future::pending::<()>().await;
             }
         };
+        let requested = async {
+            self.flush_requests.any().await;
+            let pause = self.next_requested_flush.saturating_duration_since(self.runtime.instant());
+            self.runtime.sleep(pause.max(REQUESTS_SPREAD)).await;
+        };
         tokio::select! {
-            () = changed => false,
-            () = self.runtime.sleep(self.settings.poll_interval) => false,
-            () = self.settings.flush_requests.notified() => true,
+            () = changed => {}
+            () = self.runtime.sleep(self.settings.poll_interval) => {}
+            () = requested => {}
         }
     }
 }

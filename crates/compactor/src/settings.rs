@@ -1,10 +1,8 @@
 //! Compactor settings.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use granary_runtime::Backoff;
-use tokio::sync::Notify;
 
 use crate::failpoint::{Failpoint, FailpointHook};
 
@@ -16,8 +14,6 @@ pub struct Settings {
     /// Events of this total size are written at once, however recent they are. Bounds the memory for buffered events:
     /// each stream may use an equal share of it, and one segment more.
     pub flush_bytes: usize,
-    /// A notification makes the compactor read and write all sealed events at once.
-    pub flush_requests: Arc<Notify>,
     /// The pause before the change logs are read again when they had nothing new.
     pub poll_interval: Duration,
     /// Timeout of a call to a node. After a fifth of it, a read is sent to another replica as well.
@@ -55,7 +51,6 @@ impl Default for Settings {
         Self {
             flush_interval: Duration::from_secs(5),
             flush_bytes: 64 << 20,
-            flush_requests: Arc::default(),
             poll_interval: Duration::from_millis(200),
             call_timeout: Duration::from_secs(5),
             tables_in_flight: 64,

@@ -104,7 +104,7 @@ impl Context {
         self.record_drops_in_backup(former).await?;
         // The compactor now skips the events of the groups. After this, it has ended a flush that had some.
         for group in groups {
-            self.query.wait_until_flushed(group.id).await?;
+            self.query.wait_until_trimmed(group.id).await?;
         }
         let mut deleted_files = self.delete_files(groups).await?;
         self.remove_unfinished_puts(job).await?;

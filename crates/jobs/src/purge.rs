@@ -205,7 +205,7 @@ impl Context {
         job.wait_for_earlier_purges(&self.runtime).await?;
         job.step("erase from the history");
         self.query.forget_served(group).await;
-        self.query.wait_until_flushed(group.id).await?;
+        self.query.wait_until_trimmed(group.id).await?;
         self.wait_for_backup(BACKUP_TIMEOUT).await?;
         self.erase_in_table(group, &stamped, &purge.mentions, &mut purge.receipt).await?;
         self.erase_in_statistics(group, records).await?;

@@ -24,6 +24,7 @@
 
 mod base_export;
 mod engine;
+mod flush_requests;
 mod leader_tasks;
 mod local_catalog;
 pub mod membership;

@@ -359,7 +359,7 @@ async fn routes(
         .register_encoded_file_descriptor_set(DESCRIPTORS)
         .build_v1()
         .expect("the descriptors were compiled with this crate");
-    let change_log = ChangeLogService { replicas: Arc::clone(&shard.replicas) };
+    let change_log = ChangeLogService::new(shard.runtime.clone(), Arc::clone(&shard.replicas));
     let replica = ReplicaService { replicas: Arc::clone(&shard.replicas) };
     let served = ServedSampleServer::from_arc(Arc::clone(&shard.served)).max_encoding_message_size(MESSAGE_LEN_MAX);
     let ledger = UsageLedgerServer::new(Ledger::new(meta.runtime.clone())).max_decoding_message_size(MESSAGE_LEN_MAX);

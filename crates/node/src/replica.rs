@@ -8,6 +8,7 @@ mod retry_updates;
 pub mod staleness;
 pub mod write_queue;
 
+use std::collections::HashMap;
 use std::fmt;
 use std::future::Future;
 use std::io::{self, Read, Write};
@@ -137,6 +138,8 @@ pub struct Replica {
     current_in_term: AtomicU64,
     /// The tables that a compactor reported when it last read the change log here, and when that was.
     failing_tables: Mutex<Option<(Instant, Vec<String>)>>,
+    /// By feature group: up to which event a compactor has flushed the table for a waiting reader.
+    pub(crate) flushed: Mutex<HashMap<u32, u64>>,
     /// Whether it has applied, since its start, what its leader had committed by then.
     caught_up: AtomicBool,
     is_stopped: AtomicBool,
@@ -179,6 +182,7 @@ impl Replica {
             dir,
             current_in_term: AtomicU64::new(0),
             failing_tables: Mutex::default(),
+            flushed: Mutex::default(),
             caught_up: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
             delivered: watch::Sender::new(0),

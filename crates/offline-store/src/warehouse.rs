@@ -40,7 +40,7 @@ use crate::warehouse::kms::KmsClients;
 use crate::warehouse::owned_store::OwnedStore;
 use crate::warehouse::owner::Ownership;
 use crate::warehouse::read_only_store::ReadOnlyStore;
-use crate::warehouse::sealing_store::SealingStore;
+use crate::warehouse::sealing_store::{ReadCommits, SealingStore};
 use crate::warehouse::verifying_store::{Seals, VerifyingStore};
 use crate::{Error, Options, Settings};
 
@@ -72,6 +72,7 @@ pub struct Warehouse {
     /// [`Options::store`], with which the bucket of the backup is opened too.
     store_options: Arc<BTreeMap<String, String>>,
     pub(crate) seals: Seals,
+    commits: ReadCommits,
     is_read_only: bool,
     local: bool,
     runtime: Runtime,
@@ -156,6 +157,7 @@ impl Warehouse {
             refused_read: Arc::default(),
             store_options: Arc::new(options.store),
             seals: Seals::default(),
+            commits: ReadCommits::default(),
             is_read_only: false,
             runtime: options.runtime,
             import_memory: Arc::new(ImportMemory::new(options.settings.import_memory_bytes)),
@@ -314,7 +316,7 @@ impl Warehouse {
     /// The store of the log of a group's table.
     pub(crate) fn log_store(&self, group: &FeatureGroup) -> Result<LogStoreRef, Error> {
         let builder = DeltaTableBuilder::from_url(self.table_url(group)?)?;
-        let store = Arc::new(SealingStore::new(self.group_store(group)?));
+        let store = Arc::new(SealingStore::new(self.group_store(group)?, self.commits.clone()));
         Ok(builder.with_storage_backend(store, self.root.clone()).build_storage()?)
     }
 

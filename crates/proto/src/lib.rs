@@ -83,6 +83,15 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 
 pub use granary_types::MESSAGE_LEN_MAX;
 
+impl internal::FlushRequest {
+    /// Merges this request into the feature groups of earlier requests, where an empty set stands for all groups.
+    pub fn add_to(&self, wanted: &mut Option<std::collections::BTreeSet<u32>>) {
+        let is_all = self.feature_groups.is_empty() || wanted.as_ref().is_some_and(|groups| groups.is_empty());
+        let groups = wanted.get_or_insert_default();
+        if is_all { groups.clear() } else { groups.extend(&self.feature_groups) }
+    }
+}
+
 impl internal::ReadSegmentsResponse {
     /// The sequence number up to which all events of these feature groups are trimmed. No groups stands for all groups.
     pub fn trimmed_for(&self, groups: &[u32]) -> u64 {

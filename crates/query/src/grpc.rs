@@ -36,9 +36,8 @@ impl Query for GuardedQueryService {
 
     async fn sql(&self, request: Request<SqlRequest>) -> Result<Response<ResponseStream>, Status> {
         let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
-        let query = move |inner: Arc<Inner>, caller, cancellation, response| {
-            inner.sql(caller, request.sql, cancellation, response)
-        };
+        let query =
+            move |inner: Arc<Inner>, caller, cancellation, response| inner.sql(caller, request, cancellation, response);
         inner.start(Method::Query("sql"), &metadata, caller, query).map(Response::new)
     }
 

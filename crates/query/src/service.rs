@@ -17,6 +17,7 @@ use granary_catalog::{CatalogSync, CatalogView};
 use granary_offline_store::Warehouse;
 use granary_proto::convert::status_of;
 use granary_proto::v1::SavedTrainingSet;
+use granary_proto::v1::SqlRequest;
 use granary_runtime::trace::{self, Operation, Origin};
 use granary_runtime::{MemoryPressure, Runtime, TaskKind};
 use granary_sql::cancellation::Cancellation;
@@ -287,11 +288,7 @@ impl Inner {
     }
 
     pub(crate) async fn wait_until_flushed(&self, group: FeatureGroupId) -> Result<(), granary_types::Error> {
-        let waited = self.offline_waiter.wait_for(group).await?;
-        let message = || {
-            format!("the offline store is behind, see `granary status`: events_of_all_groups={}", waited.pending_events)
-        };
-        if waited.caught_up { Ok(()) } else { Err(granary_types::Error::new(ErrorKind::Unavailable, message())) }
+        offline_wait::check_caught_up(&self.offline_waiter.wait_for(group).await?)
     }
 
     pub(crate) fn check_cluster(&self) -> Result<(), granary_types::Error> {
@@ -353,7 +350,7 @@ impl Inner {
             self.take_permit(method, &self.response_permits, Holder::of(&caller)).map_err(|error| status_of(&error))?;
         let (sender, detector, stream) = response_queue::open(self.settings.messages_waiting_max.max(1), of_response);
         let cancellation = Cancellation::default();
-        let response = ResponseSender::new(sender.clone(), self.settings.message_bytes_max);
+        let response = ResponseSender::new(sender.clone(), self.settings.message_bytes_max, timeout);
         let query = query(Arc::clone(self), caller.clone(), cancellation.clone(), response);
         let query = Box::pin(detector.watch(self.runtime.clone(), self.settings.stall_timeout, query));
         let to_item = |error| Err(status_of(&granary_types::Error::from(error)));
@@ -513,11 +510,14 @@ impl Inner {
     pub(crate) fn sql(
         self: Arc<Self>,
         caller: Caller,
-        sql: String,
+        SqlRequest { sql, no_wait }: SqlRequest,
         cancellation: Cancellation,
         mut response: ResponseSender,
     ) -> QueryFuture {
         Box::pin(async move {
+            if !no_wait {
+                self.offline_waiter.wait_before_query(&caller, sql.clone(), response.timeout).await?;
+            }
             trace::current().step("plan");
             let session = self.session(&caller, cancellation.clone())?;
             let version = session.access().visible().version;

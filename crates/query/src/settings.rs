@@ -1,12 +1,10 @@
 //! Settings of the query service.
 
 use std::path::PathBuf;
-use std::sync::Arc;
 use std::time::Duration;
 
 use granary_runtime::MemoryUse;
 use tokio::runtime::Handle;
-use tokio::sync::Notify;
 
 /// The stack size of a query thread. In a debug build, the deepest statement that is accepted needs about 15 KiB for
 /// each of its operators.
@@ -54,12 +52,10 @@ pub struct Settings {
     pub workers: Vec<String>,
     /// How long `WaitForOffline` waits by default.
     pub wait_default: Duration,
-    /// How often `WaitForOffline` polls the nodes.
+    /// The longest pause between two polls of the nodes by a reader that waits.
     pub wait_poll_interval: Duration,
     /// The timeout of each of its calls to a node.
     pub node_call_timeout: Duration,
-    /// `WaitForOffline` notifies this after each poll that found pending events, for a compactor in the same process.
-    pub flush_requests: Arc<Notify>,
 }
 
 impl Default for Settings {
@@ -82,9 +78,8 @@ impl Default for Settings {
             joins_max: granary_catalog::SERVICE_SELECTION_COUNT_MAX,
             workers: Vec::new(),
             wait_default: Duration::from_secs(60),
-            wait_poll_interval: Duration::from_millis(75),
+            wait_poll_interval: Duration::from_millis(100),
             node_call_timeout: Duration::from_secs(2),
-            flush_requests: Arc::default(),
         }
     }
 }

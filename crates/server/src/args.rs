@@ -86,9 +86,6 @@ pub struct DevArgs {
     /// Address of the public API [default: 127.0.0.1:7460]
     #[arg(long, value_name = "HOST:PORT")]
     pub(crate) listen: Option<String>,
-    /// Write to the offline store as soon as a client waits for it, and not only after `compactor.flush_interval`
-    #[arg(long)]
-    pub(crate) flush_on_wait: bool,
 }
 
 /// The size of a cluster in one process.

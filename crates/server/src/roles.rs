@@ -44,10 +44,7 @@ use crate::config::Config;
 pub(crate) async fn run(role: Role, config: Config, runtime: Runtime) -> anyhow::Result<()> {
     crate::private_files::create_privately();
     match role {
-        Role::Dev(args) => {
-            let options = dev::Options { nodes: args.size.nodes, flush_on_wait: args.flush_on_wait };
-            Box::pin(dev::serve_until_stopped(config, options, runtime)).await
-        }
+        Role::Dev(args) => Box::pin(dev::serve_until_stopped(config, args.size.nodes, runtime)).await,
         Role::Node(_) => Box::pin(node::run(config, runtime)).await,
         Role::Router(_) => Box::pin(router::run(config, runtime)).await,
         Role::Controller { stateful_set } => Box::pin(controller::run(config, stateful_set, runtime)).await,

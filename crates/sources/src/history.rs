@@ -103,7 +103,7 @@ pub(crate) async fn written_by_later_runs(
 }
 
 async fn run(service: &Channel, sql: String) -> Result<Vec<RecordBatch>, Error> {
-    let response = QueryClient::new(service.clone()).sql(SqlRequest { sql }).await;
+    let response = QueryClient::new(service.clone()).sql(SqlRequest { sql, no_wait: true }).await;
     let (mut messages, mut batches) = (response.map_err(|status| failure(status.message()))?.into_inner(), Vec::new());
     while let Some(message) = messages.message().await.map_err(|status| failure(status.message()))? {
         for batch in StreamReader::try_new(&message.ipc[..], None).map_err(failure)? {

@@ -42,10 +42,12 @@ class Changes(_message.Message):
     def __init__(self, ipc: _Optional[bytes] = ..., position: _Optional[str] = ..., is_caught_up: _Optional[bool] = ..., table_changed_at_us: _Optional[int] = ...) -> None: ...
 
 class SqlRequest(_message.Message):
-    __slots__ = ("sql",)
+    __slots__ = ("sql", "no_wait")
     SQL_FIELD_NUMBER: _ClassVar[int]
+    NO_WAIT_FIELD_NUMBER: _ClassVar[int]
     sql: str
-    def __init__(self, sql: _Optional[str] = ...) -> None: ...
+    no_wait: bool
+    def __init__(self, sql: _Optional[str] = ..., no_wait: _Optional[bool] = ...) -> None: ...
 
 class ArrowBatch(_message.Message):
     __slots__ = ("ipc",)
@@ -76,7 +78,7 @@ class JoinedFeatureGroup(_message.Message):
     def __init__(self, feature_group: _Optional[str] = ..., spine_key_column: _Optional[str] = ..., feature_names: _Optional[_Iterable[str]] = ..., look_back_seconds: _Optional[int] = ..., ignore_ttl: _Optional[bool] = ..., role: _Optional[str] = ..., outputs: _Optional[_Iterable[_Union[_feature_store_pb2.FeatureOutput, _Mapping]]] = ..., version: _Optional[int] = ..., timestamp_us: _Optional[int] = ...) -> None: ...
 
 class PointInTimeJoinRequest(_message.Message):
-    __slots__ = ("spine_sql", "cut_off_column", "joins", "only_written_by_cut_off", "feature_service", "feature_service_version", "save")
+    __slots__ = ("spine_sql", "cut_off_column", "joins", "only_written_by_cut_off", "feature_service", "feature_service_version", "save", "no_wait")
     SPINE_SQL_FIELD_NUMBER: _ClassVar[int]
     CUT_OFF_COLUMN_FIELD_NUMBER: _ClassVar[int]
     JOINS_FIELD_NUMBER: _ClassVar[int]
@@ -84,6 +86,7 @@ class PointInTimeJoinRequest(_message.Message):
     FEATURE_SERVICE_FIELD_NUMBER: _ClassVar[int]
     FEATURE_SERVICE_VERSION_FIELD_NUMBER: _ClassVar[int]
     SAVE_FIELD_NUMBER: _ClassVar[int]
+    NO_WAIT_FIELD_NUMBER: _ClassVar[int]
     spine_sql: str
     cut_off_column: str
     joins: _containers.RepeatedCompositeFieldContainer[JoinedFeatureGroup]
@@ -91,7 +94,8 @@ class PointInTimeJoinRequest(_message.Message):
     feature_service: str
     feature_service_version: int
     save: SaveOptions
-    def __init__(self, spine_sql: _Optional[str] = ..., cut_off_column: _Optional[str] = ..., joins: _Optional[_Iterable[_Union[JoinedFeatureGroup, _Mapping]]] = ..., only_written_by_cut_off: _Optional[bool] = ..., feature_service: _Optional[str] = ..., feature_service_version: _Optional[int] = ..., save: _Optional[_Union[SaveOptions, _Mapping]] = ...) -> None: ...
+    no_wait: bool
+    def __init__(self, spine_sql: _Optional[str] = ..., cut_off_column: _Optional[str] = ..., joins: _Optional[_Iterable[_Union[JoinedFeatureGroup, _Mapping]]] = ..., only_written_by_cut_off: _Optional[bool] = ..., feature_service: _Optional[str] = ..., feature_service_version: _Optional[int] = ..., save: _Optional[_Union[SaveOptions, _Mapping]] = ..., no_wait: _Optional[bool] = ...) -> None: ...
 
 class SaveOptions(_message.Message):
     __slots__ = ("name", "pin", "labels")
@@ -112,20 +116,22 @@ class TrainingSetRequest(_message.Message):
     def __init__(self, options: _Optional[_Union[TrainingSetOptions, _Mapping]] = ..., ipc: _Optional[bytes] = ...) -> None: ...
 
 class TrainingSetOptions(_message.Message):
-    __slots__ = ("cut_off_column", "joins", "only_written_by_cut_off", "feature_service", "feature_service_version", "save")
+    __slots__ = ("cut_off_column", "joins", "only_written_by_cut_off", "feature_service", "feature_service_version", "save", "no_wait")
     CUT_OFF_COLUMN_FIELD_NUMBER: _ClassVar[int]
     JOINS_FIELD_NUMBER: _ClassVar[int]
     ONLY_WRITTEN_BY_CUT_OFF_FIELD_NUMBER: _ClassVar[int]
     FEATURE_SERVICE_FIELD_NUMBER: _ClassVar[int]
     FEATURE_SERVICE_VERSION_FIELD_NUMBER: _ClassVar[int]
     SAVE_FIELD_NUMBER: _ClassVar[int]
+    NO_WAIT_FIELD_NUMBER: _ClassVar[int]
     cut_off_column: str
     joins: _containers.RepeatedCompositeFieldContainer[JoinedFeatureGroup]
     only_written_by_cut_off: bool
     feature_service: str
     feature_service_version: int
     save: SaveOptions
-    def __init__(self, cut_off_column: _Optional[str] = ..., joins: _Optional[_Iterable[_Union[JoinedFeatureGroup, _Mapping]]] = ..., only_written_by_cut_off: _Optional[bool] = ..., feature_service: _Optional[str] = ..., feature_service_version: _Optional[int] = ..., save: _Optional[_Union[SaveOptions, _Mapping]] = ...) -> None: ...
+    no_wait: bool
+    def __init__(self, cut_off_column: _Optional[str] = ..., joins: _Optional[_Iterable[_Union[JoinedFeatureGroup, _Mapping]]] = ..., only_written_by_cut_off: _Optional[bool] = ..., feature_service: _Optional[str] = ..., feature_service_version: _Optional[int] = ..., save: _Optional[_Union[SaveOptions, _Mapping]] = ..., no_wait: _Optional[bool] = ...) -> None: ...
 
 class SavedTrainingSet(_message.Message):
     __slots__ = ("name", "labels", "cut_off_column", "joins", "feature_group_ids", "only_written_by_cut_off", "feature_service", "feature_service_version", "rows", "created_by", "created_at_ms", "pinned", "lost_because", "id", "label_versions", "version_times_us", "view_ids", "statement", "labels_crc32")

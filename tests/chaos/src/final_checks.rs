@@ -103,7 +103,8 @@ async fn read_table(channel: GrpcChannel, group: &str) -> anyhow::Result<Vec<Rec
     ensure!(waited.caught_up, "the offline store is behind by {} events", waited.pending_events);
     let columns = "id, value, CAST(at AS BIGINT), granary_write_id, granary_stream, granary_sequence, kept";
     let sql = format!("SELECT {columns} FROM \"{group}\"");
-    let mut answers = query.sql(SqlRequest { sql }).await.context("read the offline table")?.into_inner();
+    let mut answers =
+        query.sql(SqlRequest { sql, no_wait: true }).await.context("read the offline table")?.into_inner();
     let mut batches = Vec::new();
     while let Some(message) = answers.message().await.context("read the offline table")? {
         for batch in arrow::ipc::reader::StreamReader::try_new(message.ipc.as_ref(), None)? {

@@ -23,22 +23,25 @@ const ANSWER_MARGIN: Duration = Duration::from_secs(1);
 #[derive(Debug, Args)]
 #[command(after_help = "\
 Each feature group is a table with its features and with system columns: write_time, api_invocation_time, is_deleted,
-and the origin of the row (granary_…). Every accepted version is a row. --timeout and --wait apply to each statement.
+and the origin of the row (granary_…). Every accepted version is a row. --timeout applies to each statement.
 
 The shell keeps its history in ~/.granary_history, or in GRANARY_HISTORY_FILE; an empty value turns the file off.
 
 Examples:
   granary sql
-  granary sql 'SELECT origin, avg(dep_delay) FROM flights GROUP BY origin' --wait
+  granary sql 'SELECT origin, avg(dep_delay) FROM flights GROUP BY origin'
   granary sql 'SELECT * FROM flights' --to flights.parquet --timeout 10m
   granary sql --output csv <report.sql")]
 pub(crate) struct SqlArgs {
     /// A SELECT, or @FILE to read it from a file, @- from standard input [default: a shell, or the statements of a
     /// pipe]
     sql: Option<String>,
-    /// First wait until the offline store has all writes that were acknowledged before
-    #[arg(long)]
+    /// First wait until the offline store has all writes that were acknowledged before (the default)
+    #[arg(long, overrides_with = "no_wait")]
     wait: bool,
+    /// Read the offline store as it is
+    #[arg(long)]
+    no_wait: bool,
     #[command(flatten)]
     pub(super) result: ResultArgs,
 }
@@ -78,10 +81,10 @@ impl Runner<'_> {
     async fn execute(&self, sql: &str) -> anyhow::Result<()> {
         let Self { context, args, config, global } = self;
         let start = async || {
-            if args.wait {
+            if args.wait || !args.no_wait {
                 wait_for_offline(context, sql, global.timeout).await?;
             }
-            Ok((context.client.query.clone().sql(SqlRequest { sql: sql.to_owned() }).await, None))
+            Ok((context.client.query.clone().sql(SqlRequest { sql: sql.to_owned(), no_wait: true }).await, None))
         };
         let result = ResultArgs { full: args.result.full || script::describes(sql), ..args.result.clone() };
         global.query_within_timeout(Box::pin(rows::write(context, &result, config, Origin::Query(sql), start))).await
@@ -106,7 +109,7 @@ pub(super) async fn wait_for_offline(context: &Context, reads: &str, timeout: Du
     let (events, shards) = (waited.pending_events, shards.collect::<Vec<_>>().join(", "));
     let message = format!(
         "the offline store has not caught up within {time:?}: {events} events are pending ({shards}) in all \
-         feature groups; set a longer --timeout, or check `granary status` for failing tables"
+         feature groups; set a longer --timeout, pass --no-wait, or check `granary status` for failing tables"
     );
     Err(Error::new(ErrorKind::Unavailable, message).into())
 }

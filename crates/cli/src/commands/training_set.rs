@@ -85,6 +85,8 @@ async fn prepare(
         feature_service: args.service.as_ref().map(|service| service.name.clone()).unwrap_or_default(),
         feature_service_version: args.service.as_ref().map_or(0, |service| service.version),
         save: args.name.clone().map(|name| SaveOptions { name, pin: args.pin, labels }),
+        // The command waits by itself.
+        no_wait: true,
     };
     let spine = match &args.spine {
         Some(spine) => Some(statement::read(spine).await?),
@@ -116,6 +118,7 @@ async fn join_to_query(context: &Context, options: TrainingSetOptions, spine_sql
         feature_service,
         feature_service_version,
         save,
+        no_wait,
     } = options;
     let request = PointInTimeJoinRequest {
         spine_sql,
@@ -125,6 +128,7 @@ async fn join_to_query(context: &Context, options: TrainingSetOptions, spine_sql
         feature_service,
         feature_service_version,
         save,
+        no_wait,
     };
     context.client.query.clone().point_in_time_join(request).await
 }

@@ -471,8 +471,7 @@ impl ChangeLog for FakeNode {
             sealed_sequence: log.last,
             last_sequence: log.last,
             trimmed_groups,
-            budget_bytes: 0,
-            held: None,
+            ..ReadSegmentsResponse::default()
         }))
     }
 

@@ -68,7 +68,7 @@ fn result(rows: &Rows, elapsed_us: i64) -> Markup {
 
 /// Runs a query, and cancels it when it has more than `rows_max` rows.
 pub(super) async fn run(visit: &Visit, sql: &str, rows_max: usize) -> Result<Rows, Error> {
-    let response = visit.console.query.sql(visit.request(SqlRequest { sql: sql.to_owned() })).await;
+    let response = visit.console.query.sql(visit.request(SqlRequest { sql: sql.to_owned(), no_wait: false })).await;
     let (mut messages, mut rows) = (response.map_err(of_status)?.into_inner(), Rows::default());
     while !rows.has_more
         && let Some(message) = messages.try_next().await.map_err(of_status)?

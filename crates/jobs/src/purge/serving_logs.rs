@@ -66,7 +66,7 @@ impl Context {
         log: &Arc<FeatureGroup>,
         wanted: &Arc<Wanted>,
     ) -> Result<(), Error> {
-        self.query.wait_until_flushed(log.id).await?;
+        self.query.wait_until_trimmed(log.id).await?;
         loop {
             purge.job.step("search the serving logs");
             let Some(table) = self.table_to_purge(log).await? else { return Ok(()) };

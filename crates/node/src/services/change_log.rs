@@ -1,15 +1,18 @@
 //! The change log's service. For compactors, any replica returns sealed segments, and the leader takes acknowledgements. For
-//! subscribers, the leader returns the events of one feature group.
+//! subscribers, the leader returns the events of one feature group. For readers that wait, it hurries the compactor.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use granary_proto::convert::{status_of, stream_from_wire, stream_to_wire};
+use granary_proto::internal::shard_command::Command;
 use granary_proto::internal::{self, acknowledge_response, change_log_server::ChangeLog, read_events_response};
+use granary_runtime::Runtime;
 use granary_types::{FeatureGroupId, ShardId};
 use tonic::{Request, Response, Status};
 
 use super::{ask_store, no_replica, not_leader};
+use crate::flush_requests::FlushRequests;
 use crate::replica::Replica;
 use crate::replica::error::{ReplicaError, read_error};
 use crate::replica::registry::Replicas;
@@ -19,11 +22,46 @@ const RESPONSE_BYTES_MAX: u32 = 16 << 20;
 /// The longest wait for an event, and the least time between two checks for it, so that the writes of other groups cause little work.
 const WAIT_MAX: Duration = Duration::from_secs(5);
 const CHECK_INTERVAL: Duration = Duration::from_millis(20);
+const SEAL_WAIT_MAX: Duration = Duration::from_millis(500);
+const FLUSH_REQUEST_WAIT_MAX: Duration = Duration::from_secs(30);
 
 /// The service.
 #[derive(Debug, Clone)]
 pub struct ChangeLogService {
-    pub(crate) replicas: Arc<Replicas>,
+    runtime: Runtime,
+    replicas: Arc<Replicas>,
+    flush_requests: FlushRequests,
+}
+
+impl ChangeLogService {
+    pub(crate) fn new(runtime: Runtime, replicas: Arc<Replicas>) -> Self {
+        Self { runtime, replicas, flush_requests: FlushRequests::default() }
+    }
+
+    /// Returns up to which event the awaited tables are complete, and has the rest flushed.
+    async fn hurry(
+        &self,
+        replica: &Replica,
+        awaited: internal::AwaitedEvents,
+        log: &internal::ReadSegmentsResponse,
+    ) -> u64 {
+        let tables = awaited.tables.unwrap_or_default();
+        let of_group = |group: &u32| {
+            let flushed = log.trimmed_for(&[*group]).max(replica.flushed.lock().get(group).copied().unwrap_or(0));
+            if replica.store().last_event_of(FeatureGroupId(*group)) <= flushed { log.last_sequence } else { flushed }
+        };
+        let flushed = tables.feature_groups.iter().map(of_group).min().unwrap_or(log.trimmed_sequence);
+        let until = if awaited.until_sequence == 0 { log.last_sequence } else { awaited.until_sequence };
+        if flushed < until {
+            if log.sealed_sequence < until {
+                // If it fails, the reader asks again.
+                let seal = Command::Seal(internal::SealSegment { stamp: replica.runtime().now_nanos() });
+                tokio::time::timeout(SEAL_WAIT_MAX, replica.propose(seal)).await.ok();
+            }
+            self.flush_requests.add(&tables);
+        }
+        flushed
+    }
 }
 
 #[deny(clippy::missing_trait_methods)]
@@ -48,7 +86,21 @@ impl ChangeLog for ChangeLogService {
         (_, response.budget_bytes) = replica.store().change_log_without_held();
         request.failing_tables.into_iter().for_each(|tables| replica.set_failing_tables(tables.lines));
         response.stream.get_or_insert_with(|| stream_to_wire(replica.stream()));
+        if let Some(awaited) = request.awaited {
+            response.flushed_sequence = self.hurry(&replica, awaited, &response).await;
+        }
         Ok(Response::new(response))
+    }
+
+    async fn take_flush_request(
+        &self,
+        request: Request<internal::TakeFlushRequestRequest>,
+    ) -> Result<Response<internal::TakeFlushRequestResponse>, Status> {
+        let limit = FLUSH_REQUEST_WAIT_MAX.min(Duration::from_millis(request.into_inner().wait_ms.into()));
+        tokio::select! {
+            request = self.flush_requests.take(limit) => Ok(Response::new(internal::TakeFlushRequestResponse { request })),
+            () = self.runtime.shutdown_begun() => Err(Status::unavailable("the node is shutting down")),
+        }
     }
 
     async fn acknowledge(
@@ -61,7 +113,17 @@ impl ChangeLog for ChangeLogService {
         if replica.stream() != stream {
             return Err(Status::failed_precondition(format!("the shard's stream is {}", replica.stream())));
         }
-        let result = match replica.trim(request.sequence, request.held_groups).await {
+        for group in &request.flushed_groups {
+            let mut flushed = replica.flushed.lock();
+            let known = flushed.entry(*group).or_default();
+            *known = request.flushed_sequence.max(*known);
+        }
+        // Readers ask the leader.
+        let trimmed = match request.flushed_groups.is_empty() || replica.leads() {
+            true => replica.trim(request.sequence, request.held_groups).await,
+            false => Err(ReplicaError::NotLeader(replica.group().leadership().borrow().leader.map(|(_, node)| node))),
+        };
+        let result = match trimmed {
             Ok(trimmed) => acknowledge_response::Result::TrimmedSequence(trimmed),
             Err(ReplicaError::NotLeader(leader)) => acknowledge_response::Result::NotLeader(not_leader(leader)),
             Err(ReplicaError::Failed(error)) => return Err(status_of(&error)),

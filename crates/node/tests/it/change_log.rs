@@ -16,7 +16,7 @@ async fn acknowledge(cluster: &Cluster, sequence: u64) {
         let request = AcknowledgeRequest {
             stream: Some(granary_proto::convert::stream_to_wire(stream)),
             sequence,
-            held_groups: Vec::new(),
+            ..Default::default()
         };
         let answer = ChangeLogClient::new(cluster.client(leader).channel).acknowledge(request).await;
         let result = answer.ok().and_then(|answer| answer.into_inner().result);

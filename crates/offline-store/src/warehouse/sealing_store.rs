@@ -1,11 +1,12 @@
 //! The object store through which delta-rs reads and writes a table's log. It seals commits and checkpoints.
 //!
 //! An update of a table lists the log, and then reads each new commit three times: for the metadata, the files and the
-//! transactions. So the store keeps the commit that it has read last, until the next listing or change.
+//! transactions. So the store remembers the commits that it has read, until its next listing or change.
 
 use std::fmt;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -17,7 +18,8 @@ use object_store::{
     ObjectStore, ObjectStoreExt, PutMultipartOptions, PutOptions, PutPayload, PutResult, RenameOptions, Result,
     UploadPart,
 };
-use parking_lot::Mutex;
+use quick_cache::Weighter;
+use quick_cache::sync::Cache;
 
 use crate::log_names::{LogFileKind, log_file_kind};
 use crate::seal::{seal_commit, seal_parquet};
@@ -26,43 +28,59 @@ use crate::seal::{seal_commit, seal_parquet};
 #[derive(Debug, Clone)]
 pub(super) struct SealingStore {
     store: Arc<dyn ObjectStore>,
-    last_commit: Arc<Mutex<Option<ReadCommit>>>,
+    commits: ReadCommits,
+    /// Marks this store's entries in `commits` that still count.
+    epoch: Arc<AtomicU64>,
 }
 
-/// Thousands of tables may be open. The commit of a flush has a few KiB.
-const KEPT_COMMIT_BYTES_MAX: u64 = 32 << 10;
+const READ_COMMITS_BYTES: u64 = 16 << 20;
+
+/// The commits that the tables of a warehouse have read last. Clones share them.
+#[derive(Debug, Clone)]
+pub(super) struct ReadCommits {
+    by_epoch: Arc<Cache<(u64, Path), (ObjectMeta, Bytes), BySize>>,
+    epochs: Arc<AtomicU64>,
+}
 
 #[derive(Debug, Clone)]
-struct ReadCommit {
-    path: Path,
-    meta: ObjectMeta,
-    bytes: Bytes,
+struct BySize;
+
+impl Weighter<(u64, Path), (ObjectMeta, Bytes)> for BySize {
+    fn weight(&self, (_, path): &(u64, Path), (meta, _): &(ObjectMeta, Bytes)) -> u64 {
+        meta.size + 4 * path.as_ref().len() as u64
+    }
+}
+
+impl Default for ReadCommits {
+    fn default() -> Self {
+        Self { by_epoch: Arc::new(Cache::with_weighter(1_000, READ_COMMITS_BYTES, BySize)), epochs: Arc::default() }
+    }
+}
+
+impl ReadCommits {
+    fn next_epoch(&self) -> u64 {
+        self.epochs.fetch_add(1, Ordering::Relaxed)
+    }
 }
 
 impl SealingStore {
-    pub(super) fn new(store: Arc<dyn ObjectStore>) -> Self {
-        Self { store, last_commit: Arc::default() }
+    pub(super) fn new(store: Arc<dyn ObjectStore>, commits: ReadCommits) -> Self {
+        Self { store, epoch: Arc::new(commits.next_epoch().into()), commits }
     }
 
-    /// The store, for a request after which a commit must be read again.
+    /// The store, for a request after which commits must be read again.
     fn afresh(&self) -> &dyn ObjectStore {
-        *self.last_commit.lock() = None;
+        self.epoch.store(self.commits.next_epoch(), Ordering::Relaxed);
         &self.store
     }
 
     async fn get_commit(&self, path: &Path) -> Result<GetResult> {
-        let kept = self.last_commit.lock().clone().filter(|commit| commit.path == *path);
-        let ReadCommit { meta, bytes, .. } = match kept {
-            Some(commit) => commit,
-            None => {
-                let found = self.store.get(path).await?;
-                if found.meta.size > KEPT_COMMIT_BYTES_MAX {
-                    return Ok(found);
-                }
-                let commit = ReadCommit { path: path.clone(), meta: found.meta.clone(), bytes: found.bytes().await? };
-                self.last_commit.lock().insert(commit).clone()
-            }
+        let read = async {
+            let found = self.store.get(path).await?;
+            Ok::<_, object_store::Error>((found.meta.clone(), found.bytes().await?))
         };
+        let key = (self.epoch.load(Ordering::Relaxed), path.clone());
+        let (meta, bytes) = self.commits.by_epoch.get_or_insert_async(&key, read).await?;
         let payload = GetResultPayload::Stream(Box::pin(stream::once(ready(Ok(bytes)))));
         Ok(GetResult { payload, range: 0..meta.size, meta, attributes: Attributes::new() })
     }

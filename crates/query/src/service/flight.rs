@@ -23,6 +23,7 @@ use futures::{StreamExt, TryStreamExt};
 use granary_auth::{Caller, as_bearer};
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::convert::status_of;
+use granary_proto::v1::SqlRequest;
 use granary_sql::cancellation::Cancellation;
 use prost::Message;
 use tonic::metadata::{MetadataMap, MetadataValue};
@@ -179,7 +180,7 @@ impl Inner {
                 self.start(Method::Query("sql"), metadata, caller, move |inner, caller, cancellation, response| {
                     Box::pin(async move {
                         let sql = parameters::bind(statement.sql, &statement.literals)?;
-                        inner.sql(caller, sql, cancellation, response).await
+                        inner.sql(caller, SqlRequest { sql, no_wait: false }, cancellation, response).await
                     })
                 })
             }

@@ -70,6 +70,14 @@ impl QueryHandle {
         self.0.wait_until_flushed(group).await
     }
 
+    /// As [`Self::wait_until_flushed`], and until these events have left the change logs.
+    ///
+    /// # Errors
+    /// The same.
+    pub async fn wait_until_trimmed(&self, group: FeatureGroupId) -> Result<(), ApiError> {
+        super::offline_wait::check_caught_up(&self.0.offline_waiter.wait_for_trim(group).await?)
+    }
+
     /// The last trimmed event of a group in each stream that has one. The group's table must have reached them.
     pub async fn trimmed_events(&self, group: FeatureGroupId) -> Result<Vec<(StreamId, u64)>, ApiError> {
         self.0.trim_points.current(group).await

@@ -2,12 +2,12 @@
 //!
 //! A shard numbers the events of its change log without gaps, and trims only events that are in a committed version of
 //! the offline tables (CL-3). So the service reads the last sequence number of each shard, and then waits until the
-//! change log is trimmed up to it. Only a replica that has served a linearizable read has certainly applied all writes
+//! tables have the events up to it. Only a replica that has served a linearizable read has certainly applied all writes
 //! that were acknowledged before (LIN-1). So the service sends one before it asks for the last sequence number. Other
 //! replicas may lag.
 //!
-//! A change log has the events of all feature groups, so waiting for one group means waiting for all, except for
-//! those whose tables refuse their events.
+//! Each poll asks the leader to have the awaited tables flushed at once. If the compactor then flushes only these
+//! tables, it trims nothing, and tells the leader how far they are.
 
 use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
@@ -16,24 +16,30 @@ use std::time::Duration;
 use futures::future::join_all;
 use granary_auth::{Action, Caller, Resource};
 use granary_catalog::{CatalogSync, CatalogView};
+use granary_proto::internal::change_log_client::ChangeLogClient;
 use granary_proto::internal::shard_client::ShardClient;
 use granary_proto::internal::shard_read_response::Result as Barrier;
-use granary_proto::internal::{ReadLevel, RestorePhase, ShardReadRequest};
+use granary_proto::internal::{
+    AwaitedEvents, FlushRequest, ReadLevel, ReadSegmentsRequest, RestorePhase, ShardReadRequest,
+};
 use granary_proto::v1::{PendingShard, WaitForOfflineRequest, WaitForOfflineResponse};
 use granary_runtime::Runtime;
 use granary_shard_client::{Deadline, ReplicaCallError, ReplicaClient, ReplicaPolicy, not_leader};
 use granary_transport::Channel;
 use granary_types::{Error, ErrorKind, FeatureGroupId, ShardId};
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 use tokio::time::Instant;
 
-use crate::trim_points::{AFTER_ALL_EVENTS, read_change_log};
+use crate::trim_points::AFTER_ALL_EVENTS;
 use crate::{GroupAccess, Settings};
 
 /// The response is sent this long before the caller's deadline, so that it arrives in time.
 const RESPONSE_MARGIN: Duration = Duration::from_millis(100);
 /// A longer text is not searched for names, and stands for all groups.
 const READS_LEN_MAX: usize = 64 << 10;
+/// The pause between two polls is this part of the time so far, and at least this long.
+const POLLS_PER_WAIT: u32 = 8;
+const POLL_PAUSE_MIN: Duration = Duration::from_millis(15);
 /// The most failing tables that an error names.
 const NAMED_TABLES_MAX: usize = 10;
 
@@ -47,7 +53,15 @@ pub(crate) struct OfflineWaiter {
     wait_default: Duration,
     poll_interval: Duration,
     call_timeout: Duration,
-    flush_requests: Arc<Notify>,
+}
+
+/// What is awaited for the events of some groups.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Goal {
+    /// They are in their tables.
+    Flushed,
+    /// They have also left the change log, for which all tables are flushed.
+    Trimmed,
 }
 
 /// The progress of one shard, as sequence numbers.
@@ -55,18 +69,18 @@ pub(crate) struct OfflineWaiter {
 struct Progress {
     /// The last event that was acknowledged before the call. `None` until a replica has reported it.
     target: Option<u64>,
-    trimmed: u64,
+    flushed: u64,
     /// The awaited groups whose events the shard holds, because their tables refuse the events.
     held_groups: Vec<u32>,
 }
 
 impl Progress {
     fn is_done(&self) -> bool {
-        self.target.is_some_and(|target| self.trimmed >= target)
+        self.target.is_some_and(|target| self.flushed >= target)
     }
 
     fn pending(&self) -> u64 {
-        self.target.unwrap_or(0).saturating_sub(self.trimmed)
+        self.target.unwrap_or(0).saturating_sub(self.flushed)
     }
 }
 
@@ -87,6 +101,12 @@ fn response(shards: &[(ShardId, Progress)], caught_up: bool) -> Result<WaitForOf
         pending.map(|(shard, progress)| PendingShard { shard: shard.0, events: progress.pending() }).collect();
     let pending_events = pending_shards.iter().map(|shard| shard.events).sum();
     Ok(WaitForOfflineResponse { caught_up, pending_events, pending_shards })
+}
+
+pub(super) fn check_caught_up(waited: &WaitForOfflineResponse) -> Result<(), Error> {
+    let message =
+        || format!("the offline store is behind, see `granary status`: events_of_all_groups={}", waited.pending_events);
+    if waited.caught_up { Ok(()) } else { Err(Error::new(ErrorKind::Unavailable, message())) }
 }
 
 /// Fails if a shard is not done and holds the events of a failing table. Names only groups that `caller` may describe.
@@ -124,7 +144,6 @@ impl OfflineWaiter {
             wait_default: settings.wait_default,
             poll_interval: settings.wait_poll_interval,
             call_timeout,
-            flush_requests: Arc::clone(&settings.flush_requests),
         }
     }
 
@@ -152,14 +171,40 @@ impl OfflineWaiter {
         if !group.is_empty() {
             GroupAccess::new(caller, Arc::clone(&catalog))?.group(Action::DescribeFeatureGroup, group)?;
         }
-        let groups = mentioned_groups(&catalog, if uses_reads { &request.reads } else { group });
-        self.wait_until(Some(caller), &groups, until).await
+        match mentioned_groups(&catalog, if uses_reads { &request.reads } else { group }) {
+            Some(groups) if groups.is_empty() => response(&[], true),
+            groups => self.wait_until(Some(caller), &groups.unwrap_or_default(), Goal::Flushed, until).await,
+        }
+    }
+
+    /// Waits for the tables that a query mentions in `reads`. Leaves the query a part of its `timeout`.
+    ///
+    /// # Errors
+    /// `Unavailable` if they have not caught up by then.
+    pub(crate) async fn wait_before_query(
+        &self,
+        caller: &Caller,
+        reads: String,
+        timeout: Duration,
+    ) -> Result<(), Error> {
+        let request = WaitForOfflineRequest { reads, ..WaitForOfflineRequest::default() };
+        let waited = self.wait(caller, &request, Some(timeout.mul_f64(0.8))).await;
+        waited.and_then(|waited| check_caught_up(&waited)).map_err(|error| Error {
+            message: format!("{}; `--no-wait`, in Python `wait=False`, reads what is there", error.message),
+            ..error
+        })
+    }
+
+    /// Waits until the change logs hold no event that was acknowledged before, except those of other groups whose tables fail.
+    pub(crate) async fn wait_for_trim(&self, group: FeatureGroupId) -> Result<WaitForOfflineResponse, Error> {
+        self.wait_until(None, &[group.0], Goal::Trimmed, self.runtime.instant() + self.wait_default).await
     }
 
     /// Waits for a group, or for the source of a window view, for the default time at most. Nobody is authorized.
     pub(crate) async fn wait_for(&self, group: FeatureGroupId) -> Result<WaitForOfflineResponse, Error> {
         let source = self.catalog.borrow().group_by_id(group).and_then(|it| Some(it.view.as_ref()?.source));
-        self.wait_until(None, &[source.unwrap_or(group).0], self.runtime.instant() + self.wait_default).await
+        self.wait_until(None, &[source.unwrap_or(group).0], Goal::Flushed, self.runtime.instant() + self.wait_default)
+            .await
     }
 
     /// No groups stands for all groups.
@@ -167,6 +212,7 @@ impl OfflineWaiter {
         &self,
         caller: Option<&Caller>,
         groups: &[u32],
+        goal: Goal,
         until: Instant,
     ) -> Result<WaitForOfflineResponse, Error> {
         let catalog = Arc::clone(&self.catalog.borrow());
@@ -176,10 +222,11 @@ impl OfflineWaiter {
         }
         let mut shards: Vec<(ShardId, Progress)> =
             catalog.shards().iter().map(|shard| (shard.id, Progress::default())).collect();
+        let began = self.runtime.instant();
         loop {
             let remaining = until.saturating_duration_since(self.runtime.instant());
             tokio::select! {
-                () = self.poll_shards(groups, &mut shards) => {}
+                () = self.poll_shards(groups, goal, &mut shards) => {}
                 // If a node hangs, the response still has what the others have reported.
                 () = self.runtime.sleep(remaining) => {}
             }
@@ -188,8 +235,8 @@ impl OfflineWaiter {
                 check_tables(&shards, &catalog, caller)?;
                 return response(&shards, caught_up);
             }
-            self.flush_requests.notify_one();
-            self.runtime.sleep(self.poll_interval).await;
+            let pause = (self.runtime.instant() - began) / POLLS_PER_WAIT;
+            self.runtime.sleep(pause.max(POLL_PAUSE_MIN).min(self.poll_interval)).await;
         }
     }
 
@@ -202,27 +249,32 @@ impl OfflineWaiter {
     }
 
     /// Polls each shard that is not done once.
-    async fn poll_shards(&self, groups: &[u32], shards: &mut [(ShardId, Progress)]) {
+    async fn poll_shards(&self, groups: &[u32], goal: Goal, shards: &mut [(ShardId, Progress)]) {
         let pending = shards.iter_mut().filter(|(_, progress)| !progress.is_done());
-        join_all(pending.map(|(shard, progress)| self.poll_shard(groups, *shard, progress))).await;
+        join_all(pending.map(|(shard, progress)| self.poll_shard(groups, goal, *shard, progress))).await;
     }
 
-    /// Reads the last and the trimmed sequence number of a shard's change log. The first time, the leader returns them
-    /// after a linearizable read, so that they include all writes that were acknowledged before. Then any replica may.
-    async fn poll_shard(&self, groups: &[u32], shard: ShardId, progress: &mut Progress) {
-        let linearizable = progress.target.is_none();
-        let policy = if linearizable { ReplicaPolicy::Leader } else { ReplicaPolicy::Any };
+    /// Reads the last and the trimmed sequence number of a shard's change log. The leader returns them
+    /// after a linearizable read, so that they include all writes that were acknowledged before.
+    async fn poll_shard(&self, groups: &[u32], goal: Goal, shard: ShardId, progress: &mut Progress) {
+        let tables = FlushRequest { feature_groups: if goal == Goal::Flushed { groups.to_vec() } else { Vec::new() } };
+        let request = &ReadSegmentsRequest {
+            shard: shard.0,
+            after_sequence: AFTER_ALL_EVENTS,
+            trimmed_groups_after: AFTER_ALL_EVENTS,
+            awaited: Some(AwaitedEvents { tables: Some(tables), until_sequence: progress.target.unwrap_or(0) }),
+            ..ReadSegmentsRequest::default()
+        };
         // Leaves time for a second and a third replica if the first one hangs.
         let deadline = Deadline(self.runtime.instant() + 3 * self.call_timeout);
-        let response = self.replicas.call(shard, policy, deadline, async |channel: Channel| {
-            if linearizable {
-                confirm_leader(&channel, shard).await?;
-            }
-            read_change_log(channel, shard, AFTER_ALL_EVENTS).await
+        let response = self.replicas.call(shard, ReplicaPolicy::Leader, deadline, async |channel: Channel| {
+            confirm_leader(&channel, shard).await?;
+            Ok(ChangeLogClient::new(channel).read_segments(request.clone()).await?.into_inner())
         });
         match response.await {
             Ok(response) => {
-                progress.trimmed = progress.trimmed.max(response.response.trimmed_for(groups));
+                let flushed = response.response.trimmed_for(groups).max(response.response.flushed_sequence);
+                progress.flushed = progress.flushed.max(flushed);
                 progress.target = progress.target.or(Some(response.response.last_sequence));
                 progress.held_groups = response.response.held.map(|held| held.groups).unwrap_or_default();
                 progress.held_groups.retain(|group| groups.is_empty() || groups.contains(group));
@@ -232,13 +284,13 @@ impl OfflineWaiter {
     }
 }
 
-/// The ids of at least those groups that a text names, directly or through a service or a view.
-fn mentioned_groups(catalog: &CatalogView, text: &str) -> Vec<u32> {
+/// The ids of at least those groups that a text names, directly or through a service or a view. `None` for all groups.
+fn mentioned_groups(catalog: &CatalogView, text: &str) -> Option<Vec<u32>> {
     fn words(text: &str) -> impl Iterator<Item = String> {
         text.split(|it: char| !it.is_ascii_alphanumeric()).filter(|word| !word.is_empty()).map(str::to_lowercase)
     }
     if text.is_empty() || text.len() > READS_LEN_MAX {
-        return Vec::new();
+        return None;
     }
     let known: HashSet<String> = words(text).collect();
     let is_named = |name: &str| words(name).all(|word| known.contains(&word));
@@ -248,7 +300,7 @@ fn mentioned_groups(catalog: &CatalogView, text: &str) -> Vec<u32> {
         let table = group.offline.as_ref().and_then(|offline| offline.data_catalog.as_ref());
         selected.contains(&group.id) || is_named(&group.name) || table.is_some_and(|it| is_named(&it.table))
     });
-    mentioned.map(|group| group.view.as_ref().map_or(group.id, |view| view.source).0).collect()
+    Some(mentioned.map(|group| group.view.as_ref().map_or(group.id, |view| view.source).0).collect())
 }
 
 /// Sends a linearizable read without keys, after which the replica has applied all writes that were acknowledged

@@ -1,5 +1,7 @@
 //! Sends the record batches of a response as Arrow IPC messages of limited size.
 
+use std::time::Duration;
+
 use arrow::array::RecordBatch;
 use arrow::datatypes::SchemaRef;
 use arrow::ipc::writer::StreamWriter;
@@ -21,6 +23,8 @@ type ResponseItem = Result<ArrowBatch, Status>;
 pub(crate) struct ResponseSender {
     messages: mpsc::Sender<ResponseItem>,
     bytes_max: usize,
+    /// How long the whole response may take.
+    pub(crate) timeout: Duration,
     /// The number of rows sent so far.
     pub(crate) rows: u64,
     /// The number of Arrow IPC bytes sent so far.
@@ -32,8 +36,8 @@ pub(crate) struct ResponseSender {
 pub(crate) struct Disconnected;
 
 impl ResponseSender {
-    pub(crate) fn new(messages: mpsc::Sender<ResponseItem>, bytes_max: usize) -> Self {
-        Self { messages, bytes_max, rows: 0, bytes: 0 }
+    pub(crate) fn new(messages: mpsc::Sender<ResponseItem>, bytes_max: usize, timeout: Duration) -> Self {
+        Self { messages, bytes_max, timeout, rows: 0, bytes: 0 }
     }
 
     /// Sends a batch in one or more messages. Waits if the client reads slowly.
@@ -127,7 +131,7 @@ mod tests {
         let texts: ArrayRef = Arc::new(StringArray::from_iter_values((0..5_000).map(|_| "x".repeat(40))));
         let batch = RecordBatch::try_from_iter([("n", numbers), ("t", texts)]).expect("columns of one length");
         let (sender, mut receiver) = mpsc::channel(1_000);
-        let mut response = ResponseSender::new(sender, 20_000);
+        let mut response = ResponseSender::new(sender, 20_000, Duration::MAX);
         response.send(&batch).await.expect("encodes").expect("is connected");
         response.finish(batch.schema()).await.expect("encodes").expect("is connected");
         drop(response);
@@ -150,7 +154,11 @@ mod tests {
         let numbers: ArrayRef = Arc::new(Int64Array::from(vec![1]));
         let schema = RecordBatch::try_from_iter([("n", numbers)]).expect("one column").schema();
         let (sender, mut receiver) = mpsc::channel(1);
-        ResponseSender::new(sender, 1_000).finish(schema.clone()).await.expect("encodes").expect("is connected");
+        ResponseSender::new(sender, 1_000, Duration::MAX)
+            .finish(schema.clone())
+            .await
+            .expect("encodes")
+            .expect("is connected");
         let ipc = receiver.recv().await.expect("a message").expect("a batch").ipc;
         assert_eq!(StreamReader::try_new(ipc.as_ref(), None).expect("a stream").schema(), schema);
     }

@@ -62,20 +62,23 @@ impl Inner {
                 feature_service,
                 feature_service_version,
                 save,
+                no_wait,
             } = request;
             let described = |save: SaveOptions| SaveOptions {
                 labels: if save.labels.is_empty() { spine_sql.clone() } else { save.labels },
                 ..save
             };
             let save = save.map(described);
-            let options = TrainingSetOptions {
+            let mut options = TrainingSetOptions {
                 cut_off_column,
                 joins,
                 only_written_by_cut_off,
                 feature_service,
                 feature_service_version,
                 save,
+                no_wait,
             };
+            self.wait_for_join(&caller, &mut options, &spine_sql, &response).await?;
             let join = self.prepare_join("point_in_time_join", &caller, options, cancellation).await?;
             let spine = join.session.physical_plan(&spine_sql).await?;
             if join.options.save.is_none() {
@@ -92,6 +95,23 @@ impl Inner {
         })
     }
 
+    /// Waits for the tables that a join reads.
+    async fn wait_for_join(
+        &self,
+        caller: &Caller,
+        options: &mut TrainingSetOptions,
+        spine_sql: &str,
+        response: &ResponseSender,
+    ) -> Result<(), ApiError> {
+        // It is no part of a saved set.
+        if std::mem::take(&mut options.no_wait) {
+            return Ok(());
+        }
+        let groups = options.joins.iter().map(|join| join.feature_group.as_str());
+        let reads = Vec::from_iter(groups.chain([options.feature_service.as_str(), spine_sql])).join(" ");
+        self.offline_waiter.wait_before_query(caller, reads, response.timeout).await
+    }
+
     /// Receives all rows, joins the features, and returns the rows in the same order.
     pub(crate) fn training_set(
         self: Arc<Self>,
@@ -101,9 +121,10 @@ impl Inner {
         response: ResponseSender,
     ) -> QueryFuture {
         Box::pin(async move {
-            let Some(Part::Options(options)) = next_part(&mut messages).await? else {
+            let Some(Part::Options(mut options)) = next_part(&mut messages).await? else {
                 return Err(ApiError::invalid("the first message of a training set must have its options").into());
             };
+            self.wait_for_join(&caller, &mut options, "", &response).await?;
             let join = self.prepare_join("training_set", &caller, options, cancellation).await?;
             trace::current().step("read the labels");
             let labels = self.receive_spine(&mut messages, &join).await?;

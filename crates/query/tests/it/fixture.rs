@@ -288,7 +288,7 @@ impl Fixture {
 
     /// Runs a query and returns its rows as texts.
     pub(crate) async fn sql(&mut self, sql: &str) -> Result<Vec<Vec<String>>, Status> {
-        let answer = self.client.sql(SqlRequest { sql: sql.to_owned() }).await?;
+        let answer = self.client.sql(SqlRequest { sql: sql.to_owned(), no_wait: true }).await?;
         Ok(texts(&batches(answer.into_inner()).await?))
     }
 

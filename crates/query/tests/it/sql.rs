@@ -99,7 +99,7 @@ async fn number_of_concurrent_queries_must_be_limited() {
     let mut fixture = Fixture::with(settings, Default::default()).await;
     // More rows than the connection can buffer, so that the query runs until its response is read.
     let endless = "SELECT repeat('x', 1000) FROM generate_series(1, 1000000)";
-    let first = fixture.client.sql(SqlRequest { sql: endless.to_owned() }).await.expect("a permit");
+    let first = fixture.client.sql(SqlRequest { sql: endless.to_owned(), no_wait: true }).await.expect("a permit");
     let refused = fixture.sql("SELECT 1").await.expect_err("no permit is left");
     assert_eq!(refused.code(), Code::ResourceExhausted);
     drop(first);
@@ -170,7 +170,7 @@ async fn computing_queries_must_end_when_clients_disconnect() {
         // There are fewer threads for queries.
         let mut calls = Vec::new();
         for _ in 0..3 {
-            calls.push(fixture.client.sql(SqlRequest { sql: sql.to_owned() }).await.expect("begun"));
+            calls.push(fixture.client.sql(SqlRequest { sql: sql.to_owned(), no_wait: true }).await.expect("begun"));
         }
         until_running(&fixture, 3.0).await;
         assert_eq!(fixture.running(), 3.0, "{sql}");
@@ -195,7 +195,7 @@ async fn computing_queries_must_yield_to_others() {
     let mut fixture = Fixture::with(Settings::default(), Default::default()).await;
     let mut calls = Vec::new();
     for _ in 0..3 {
-        calls.push(fixture.client.sql(SqlRequest { sql: ENDLESS[0].to_owned() }).await.expect("begun"));
+        calls.push(fixture.client.sql(SqlRequest { sql: ENDLESS[0].to_owned(), no_wait: true }).await.expect("begun"));
     }
     for _ in 0..10 {
         assert_eq!(fixture.sql("SELECT count(*) FROM customers").await.expect("an answer"), [["0"]]);
@@ -222,7 +222,9 @@ async fn several_columns_may_have_the_same_name() {
         let rows = fixture.sql(sql).await.expect(sql);
         assert_eq!(rows.first().cloned().unwrap_or_default(), row, "{sql}");
     }
-    let answer = fixture.client.sql(SqlRequest { sql: "SELECT *, id, count(*) OVER () FROM customers".to_owned() });
+    let answer = fixture
+        .client
+        .sql(SqlRequest { sql: "SELECT *, id, count(*) OVER () FROM customers".to_owned(), no_wait: true });
     let batches = crate::fixture::batches(answer.await.expect("begun").into_inner()).await.expect("rows");
     let schema = batches[0].schema();
     assert_eq!(schema.fields().iter().filter(|field| field.name() == "id").count(), 2);

@@ -152,7 +152,7 @@ impl Engine {
     async fn batches(&self, sql: String) -> Result<Vec<RecordBatch>, Box<dyn std::error::Error + Send + Sync>> {
         match self {
             Self::Native(fixture) => {
-                Ok(batches(fixture.client.clone().sql(SqlRequest { sql }).await?.into_inner()).await?)
+                Ok(batches(fixture.client.clone().sql(SqlRequest { sql, no_wait: true }).await?.into_inner()).await?)
             }
             Self::Trino(fixture) => {
                 let (service, database) = (fixture.service.for_caller(Caller::trusted()), DATABASE.to_owned());

@@ -246,7 +246,7 @@ async fn a_query_whose_files_are_vacuumed_must_not_report_a_loss() {
         fixture.append("customers", std::iter::repeat_with(event).take(9_000).collect()).await;
     }
     let start = async |fixture: &Fixture| {
-        let mut request = Request::new(SqlRequest { sql: "SELECT age FROM customers".to_owned() });
+        let mut request = Request::new(SqlRequest { sql: "SELECT age FROM customers".to_owned(), no_wait: true });
         request.extensions_mut().insert(Caller::trusted());
         fixture.service.sql(request).await.expect("started").into_inner()
     };

@@ -66,15 +66,6 @@ impl Layout {
     }
 }
 
-/// The choices that only a cluster in one process has.
-#[derive(Debug, Clone, Copy)]
-pub(crate) struct Options {
-    pub(crate) nodes: u32,
-    /// Whether the compactor flushes as soon as a client waits for the offline store.
-    #[cfg_attr(not(feature = "offline"), expect(dead_code, reason = "there is no compactor"))]
-    pub(crate) flush_on_wait: bool,
-}
-
 /// A cluster in this process.
 pub struct Cluster {
     endpoint: String,
@@ -99,10 +90,10 @@ impl std::fmt::Debug for Cluster {
 }
 
 /// Runs a cluster until the process is asked to stop.
-pub(crate) async fn serve_until_stopped(config: Config, options: Options, runtime: Runtime) -> anyhow::Result<()> {
+pub(crate) async fn serve_until_stopped(config: Config, nodes: u32, runtime: Runtime) -> anyhow::Result<()> {
     StopSignals::listen(&runtime)?;
     let cluster = tokio::select! {
-        cluster = Cluster::start(&config, options, None, runtime.clone()) => cluster?,
+        cluster = Cluster::start(&config, nodes, None, runtime.clone()) => cluster?,
         stopped = wait_for_stop(&runtime) => return stopped,
     };
     let stopped = tokio::select! {
@@ -139,7 +130,7 @@ pub async fn start_for_demo(
             Some(temporary)
         }
     };
-    let cluster = Cluster::start(&config, Options { nodes, flush_on_wait: false }, temporary, runtime).await?;
+    let cluster = Cluster::start(&config, nodes, temporary, runtime).await?;
     cluster.wait_until_ready().await?;
     Ok(cluster)
 }
@@ -147,11 +138,11 @@ pub async fn start_for_demo(
 impl Cluster {
     async fn start(
         config: &Config,
-        options: Options,
+        nodes: u32,
         temporary: Option<tempfile::TempDir>,
         runtime: Runtime,
     ) -> anyhow::Result<Self> {
-        let (nodes, data_dir) = (options.nodes, config.node.data_dir.clone());
+        let data_dir = config.node.data_dir.clone();
         fs::create_dir_all(&data_dir).with_context(|| format!("create data directory {}", data_dir.display()))?;
         for path in [&data_dir.join(LAYOUT_FILE), &data_dir] {
             crate::private_files::protect(path).context("make the data directory private")?;
@@ -203,8 +194,7 @@ impl Cluster {
         #[cfg(feature = "offline")]
         let services = {
             let process = offline::Process { config, parts: &parts, security: &security, registry: &registry };
-            offline::Services::start(process, &router, catalog.clone(), warehouse, options.flush_on_wait, &mut tasks)
-                .await?
+            offline::Services::start(process, &router, catalog.clone(), warehouse, &mut tasks).await?
         };
         #[cfg(feature = "kafka")]
         if let Some(file) = &config.kafka.connections {

@@ -74,7 +74,6 @@ impl Services {
         router: &Router,
         catalog: watch::Receiver<Arc<CatalogView>>,
         warehouse: Arc<Warehouse>,
-        flush_on_wait: bool,
         tasks: &mut Vec<JoinHandle<()>>,
     ) -> anyhow::Result<Self> {
         let runtime = router.runtime().clone();
@@ -83,7 +82,6 @@ impl Services {
         monitor.in_data_directory(config.object_store.url.is_none()).start().await;
         let background = runtime.background();
         let settings = parts.with_part_of_memory(COMPACTOR_MEMORY_PERCENT).compactor();
-        let flush_requests = Arc::clone(&settings.flush_requests);
         crate::roles::offline::compactor::report_flush_interval(&security.reporter, config);
         let compactor =
             Compactor::new(background.clone(), catalog.clone(), Arc::clone(&warehouse), settings, registry)?;
@@ -91,10 +89,7 @@ impl Services {
         tasks.push(background.spawn(TaskKind::Service, "compactor", compactor.run()));
         let queries = QueryThreads(Some(query_runtime()?));
         queries.handle().into_iter().for_each(|it| security.reporter.add_query_threads(runtime.on_runtime(it)));
-        let mut settings = parts.with_part_of_memory(QUERY_MEMORY_PERCENT).query(queries.handle());
-        if flush_on_wait {
-            settings.flush_requests = flush_requests;
-        }
+        let settings = parts.with_part_of_memory(QUERY_MEMORY_PERCENT).query(queries.handle());
         let (query, handle) =
             GuardedQueryService::new(runtime.clone(), catalog.clone(), Arc::clone(&warehouse), settings, registry)?;
         let aws_compat = parts.aws_compat(&warehouse, true);
