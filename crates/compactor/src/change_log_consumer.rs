@@ -1,6 +1,6 @@
 //! A consumer of one shard's change log: its position in the stream, and the segments that wait for the next flush.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use granary_proto::convert::{stream_from_wire, stream_to_wire};
@@ -11,6 +11,7 @@ use granary_types::{FeatureGroupId, ShardId, StreamId};
 use tokio::time::Instant;
 
 use crate::Error;
+use crate::flush::StreamProgress;
 
 /// Events are flushed when they take this part of their change log's budget. Nodes may slow an ingest from a quarter on.
 const BUDGET_DIVISOR: u64 = 5;
@@ -31,15 +32,17 @@ pub(crate) struct ChangeLogConsumer {
     held_since: Option<Instant>,
     /// The end of the sparse segments, as a replica has reported it.
     sparse_until: u64,
-    segments: VecDeque<Segment>,
+    /// Each with the time of the read before its own. Its events may have waited since then.
+    segments: VecDeque<(Segment, Instant)>,
     /// The Raft entries up to this index have all events of `segments`.
     pub(crate) buffered_index: u64,
     /// An index for which a flush has waited in vain. No flush waits for the stream again until the backup has that index.
     pub(crate) missed_index: u64,
     buffered_bytes: usize,
-    buffered_since: Option<Instant>,
     last_read_at: Option<Instant>,
-    /// Some feature groups are committed up to a later event than the others, and the leader does not know it yet.
+    /// The feature groups that are committed up to a later event than the others.
+    ahead: BTreeMap<FeatureGroupId, u64>,
+    /// Those of the last flush, until the leader knows them.
     pub(crate) flushed_groups: Option<(Vec<FeatureGroupId>, u64)>,
     /// The budget of the change log, as a replica has reported it; 0 for no bound.
     budget_bytes: u64,
@@ -53,6 +56,8 @@ pub(crate) struct ChangeLogConsumer {
     read_after: Option<Instant>,
     /// The newest event that a replica has reported.
     last_sequence: u64,
+    /// A part of the current flush has failed. The other parts go on, so that one table does not stop the rest.
+    pub(crate) has_failed: bool,
     /// Pauses after rounds that failed.
     round_backoff: Backoff,
     paused_until: Option<Instant>,
@@ -73,8 +78,8 @@ impl ChangeLogConsumer {
             buffered_index: 0,
             missed_index: 0,
             buffered_bytes: 0,
-            buffered_since: None,
             last_read_at: None,
+            ahead: BTreeMap::new(),
             flushed_groups: None,
             budget_bytes: 0,
             last_read_bytes: 0,
@@ -82,6 +87,7 @@ impl ChangeLogConsumer {
             read_backoff: backoff.clone(),
             read_after: None,
             last_sequence: 0,
+            has_failed: false,
             round_backoff: backoff,
             paused_until: None,
             blocked_at: None,
@@ -93,9 +99,14 @@ impl ChangeLogConsumer {
         self.committed.unwrap_or(0)
     }
 
+    /// The same for the events of one group.
+    pub(crate) fn committed_of(&self, group: FeatureGroupId) -> u64 {
+        self.ahead.get(&group).copied().unwrap_or_else(|| self.committed())
+    }
+
     /// The last event that was read. The next read begins after it.
     pub(crate) fn position(&self) -> u64 {
-        self.segments.back().map_or(self.committed(), |segment| segment.last_sequence)
+        self.segments.back().map_or(self.committed(), |(segment, _)| segment.last_sequence)
     }
 
     pub(crate) fn buffered_bytes(&self) -> usize {
@@ -109,7 +120,7 @@ impl ChangeLogConsumer {
 
     /// The last read before that of the oldest buffered event, which may have waited since then.
     pub(crate) fn buffered_since(&self) -> Option<Instant> {
-        self.buffered_since
+        self.segments.front().map(|(_, since)| *since)
     }
 
     /// The number of events that are not committed yet, as far as known.
@@ -138,7 +149,7 @@ impl ChangeLogConsumer {
 
     /// A copy of the buffered segments, which shares their bytes.
     pub(crate) fn segments(&self) -> Vec<Segment> {
-        self.segments.iter().cloned().collect()
+        self.segments.iter().map(|(segment, _)| segment.clone()).collect()
     }
 
     /// Buffers the new events in the response of a replica. Returns their size in bytes.
@@ -185,9 +196,8 @@ impl ChangeLogConsumer {
                 return Err(Error::Gap { stream: self.stream, expected, got });
             }
             new_bytes += segment.events.len();
-            self.buffered_since.get_or_insert(self.last_read_at.unwrap_or(now));
             self.buffered_index = response.applied_index;
-            self.segments.push_back(segment);
+            self.segments.push_back((segment, self.last_read_at.unwrap_or(now)));
         }
         self.buffered_bytes += new_bytes;
         self.last_read_at = Some(now);
@@ -200,22 +210,29 @@ impl ChangeLogConsumer {
             // The event that waits for a newer catalog may be among them.
             self.blocked_at = None;
         }
-        self.committed = Some(self.committed().max(sequence));
-        while self.segments.front().is_some_and(|segment| segment.last_sequence <= self.committed()) {
-            let segment = self.segments.pop_front().expect("the front was just checked");
+        let committed = *self.committed.insert(self.committed().max(sequence));
+        while let Some((segment, _)) = self.segments.pop_front_if(|(segment, _)| segment.last_sequence <= committed) {
             self.buffered_bytes -= segment.events.len();
         }
-        if self.segments.is_empty() {
-            self.buffered_since = None;
-        }
+        self.ahead.retain(|_, until| *until > committed);
     }
 
-    /// Records a successful flush up to `committed`. `blocked_at` is the catalog's version if the next event needs a
-    /// newer one.
-    pub(crate) fn flushed(&mut self, committed: u64, blocked_at: Option<u64>) {
-        self.advance(committed);
-        self.round_backoff.reset();
-        self.blocked_at = blocked_at;
+    /// Records a successful flush with this version of the catalog.
+    pub(crate) fn flushed(&mut self, progress: StreamProgress, catalog: u64, now: Instant) {
+        if let Some((groups, until)) = &progress.ahead {
+            self.ahead.extend(groups.iter().map(|group| (*group, *until)));
+        }
+        self.flushed_groups = progress.ahead;
+        self.advance(progress.until);
+        if !self.has_failed {
+            self.round_backoff.reset();
+        }
+        self.blocked_at = progress.blocked.map(|_| catalog);
+        self.held.extend(progress.held);
+        // The time counts once the other groups have caught up.
+        if !self.held.is_empty() && self.committed() >= self.sparse_until {
+            self.held_since.get_or_insert(now);
+        }
     }
 
     /// What the leader does not know yet, if anything.
@@ -228,14 +245,6 @@ impl ChangeLogConsumer {
             flushed_sequence,
             held_groups: self.held.iter().map(|group| group.0).collect(),
         })
-    }
-
-    /// Records that a flush has left out the events of these groups. The time counts once the other groups have caught up.
-    pub(crate) fn hold(&mut self, groups: Vec<FeatureGroupId>, now: Instant) {
-        self.held.extend(groups);
-        if !self.held.is_empty() && self.committed() >= self.sparse_until {
-            self.held_since.get_or_insert(now);
-        }
     }
 
     /// Starts again at the first held event, if that is due and drops no buffered events.
@@ -277,6 +286,7 @@ mod tests {
     use granary_types::ClusterId;
 
     use super::*;
+    use crate::decode::BlockedEvent;
 
     const SECOND: Duration = Duration::from_secs(1);
 
@@ -319,7 +329,8 @@ mod tests {
         // A replica that another compactor's acknowledgement has trimmed, beyond the buffered events.
         assert_eq!(consumer.receive(response(40, &[(41, 50)]), now).expect("trimmed is committed"), 10);
         assert_eq!((consumer.committed(), consumer.position(), consumer.buffered_bytes()), (40, 50, 10));
-        consumer.flushed(45, Some(7));
+        let blocked = Some(BlockedEvent { sequence: 46, group: FeatureGroupId(1) });
+        consumer.flushed(StreamProgress { until: 45, ahead: None, blocked, held: Vec::new() }, 7, now);
         assert_eq!((consumer.committed(), consumer.buffered_bytes()), (45, 10), "half of the segment is not committed");
         assert!(!consumer.has_work(now, 7));
         assert!(consumer.has_work(now, 8));

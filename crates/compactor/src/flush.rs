@@ -1,6 +1,6 @@
 //! Writes buffered change-log events to the offline tables, and returns how far each stream may be acknowledged.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
 
 use futures::{StreamExt, stream};
@@ -16,19 +16,57 @@ use crate::change_log_consumer::{ChangeLogConsumer, HOLD_FOR};
 use crate::commit::{CommittedBatch, TableBatch, TableWriter};
 use crate::decode::{BlockedEvent, DecodedEvents, decode};
 use crate::failpoint::Failpoint;
-use crate::flush_requests::FlushScope;
 use crate::tables::Tables;
 use crate::trim_points::TrimPoints;
 
-/// The result of a flush for one stream.
+/// Many tables are flushed in this many parts at most. The change logs are read between the parts, so an event waits for
+/// its table's next turn, and not for the end of one flush and then for its turn in the next.
+const PARTS_MAX: usize = 8;
+
+/// The tables of a flush.
+#[derive(Debug, Clone)]
+pub(crate) enum FlushScope {
+    /// Those that readers wait for. Empty for all.
+    Requested(BTreeSet<u32>),
+    /// The next part of all tables, in the order of their ids.
+    From(FeatureGroupId),
+}
+
+impl FlushScope {
+    /// Removes the groups that are out of scope. Returns the scope of the next part, if there is one.
+    fn select(&self, groups: &mut BTreeSet<FeatureGroupId>, tables_in_flight: usize) -> Option<Self> {
+        match self {
+            Self::Requested(wanted) => {
+                groups.retain(|group| wanted.is_empty() || wanted.contains(&group.0));
+                None
+            }
+            Self::From(first) => {
+                let size = groups.len().div_ceil(PARTS_MAX).max(2 * tables_in_flight);
+                let next = groups.range(first..).nth(size).copied();
+                groups.retain(|group| group >= first && next.is_none_or(|next| *group < next));
+                next.map(Self::From)
+            }
+        }
+    }
+}
+
+/// What a flush has committed of one stream.
 #[derive(Debug)]
-pub(crate) enum FlushOutcome {
-    /// Every event up to `until` is in a commit whose offsets were read back (CL-3), or is of a held group.
-    Committed { until: u64, blocked: Option<BlockedEvent>, held: Vec<FeatureGroupId> },
-    /// The same for the events of these groups. The others were not in the scope.
-    CommittedGroups { until: u64, groups: Vec<FeatureGroupId> },
-    /// The change log could not be decoded, or a table that holds events of the stream failed. This is logged already.
-    Failed,
+pub(crate) struct StreamProgress {
+    /// Every event up to this one is in a commit whose offsets were read back (CL-3), or is of a held group.
+    pub(crate) until: u64,
+    /// For these groups the same holds up to a later event, because others were out of scope.
+    pub(crate) ahead: Option<(Vec<FeatureGroupId>, u64)>,
+    pub(crate) blocked: Option<BlockedEvent>,
+    pub(crate) held: Vec<FeatureGroupId>,
+}
+
+/// The result of a flush.
+#[derive(Debug)]
+pub(crate) struct FlushOutcome {
+    /// `None` if the change log could not be decoded, or a table with events of the stream failed. This is logged already.
+    pub(crate) streams: HashMap<StreamId, Option<StreamProgress>>,
+    pub(crate) next_part: Option<FlushScope>,
 }
 
 /// Decodes the events of some streams, commits them to their tables, and reads the offsets back.
@@ -38,25 +76,23 @@ pub(crate) async fn flush(
     catalog: &Arc<CatalogView>,
     tables: &mut Tables,
     writer: &TableWriter,
-) -> HashMap<StreamId, FlushOutcome> {
-    let mut outcomes = HashMap::new();
-    let (mut decoded, mut partial) = (Vec::new(), HashSet::new());
+) -> FlushOutcome {
+    let (mut outcomes, mut decoded) = (HashMap::new(), Vec::new());
     for consumer in consumers {
         match decode_off_thread(consumer, catalog, &writer.runtime).await {
             Ok(mut events) => {
                 events.groups.retain(|group, _| !consumer.held.contains(group));
-                if events.groups.extract_if(.., |group, _| !scope.contains(*group)).count() > 0 {
-                    partial.insert(consumer.stream);
-                }
-                decoded.push(events);
+                decoded.push((*consumer, events));
             }
             Err(error) => {
                 tracing::error!(error = with_causes(&error), "decode the change log");
-                outcomes.insert(consumer.stream, FlushOutcome::Failed);
+                outcomes.insert(consumer.stream, None);
             }
         }
     }
-    let (streams, batches) = split_by_table(decoded, &tables.trim_points);
+    let mut groups = decoded.iter().flat_map(|(_, events)| events.groups.keys().copied()).collect();
+    let next_part = scope.select(&mut groups, writer.settings.tables_in_flight.max(1));
+    let (streams, batches) = split_by_table(decoded, &groups, &tables.trim_points);
     let (committed, mut held) = commit_all(batches, tables, writer).await;
     // If the object store is away, no key is at fault, and all groups may use the whole change log.
     if !held.is_empty() && (!catalog.membership().is_formed() || writer.warehouse.read_owner().await.is_err()) {
@@ -66,15 +102,14 @@ pub(crate) async fn flush(
     held.iter().for_each(|group| tables.failing.keep_until(*group, next_failure));
     writer.settings.reached(Failpoint::ReadBack).await;
     for stream in streams {
-        let is_partial = partial.contains(&stream.stream);
-        outcomes.insert(stream.stream, stream.outcome(is_partial, &committed, &held));
+        outcomes.insert(stream.stream, stream.progress(&committed, &held));
     }
     for CommittedBatch { table, .. } in committed.into_values() {
         writer.rewrites.note_flush(table.group().id);
         writer.flushes.add(table.group().id);
         tables.put(table);
     }
-    outcomes
+    FlushOutcome { streams: outcomes, next_part }
 }
 
 async fn decode_off_thread(
@@ -93,20 +128,27 @@ async fn decode_off_thread(
 struct FlushedStream {
     stream: StreamId,
     until: u64,
+    /// The first event that is out of scope, and that no earlier flush has committed.
+    first_left: Option<u64>,
     blocked: Option<BlockedEvent>,
     /// The groups whose tables get events of the stream, with the last event for each.
     last_events: BTreeMap<FeatureGroupId, u64>,
 }
 
-/// Regroups events from streams to tables.
+/// Regroups the events of `groups` from streams to tables.
 fn split_by_table(
-    decoded: Vec<DecodedEvents>,
+    decoded: Vec<(&ChangeLogConsumer, DecodedEvents)>,
+    groups: &BTreeSet<FeatureGroupId>,
     trim_points: &TrimPoints,
 ) -> (Vec<FlushedStream>, BTreeMap<FeatureGroupId, TableBatch>) {
     let mut batches: BTreeMap<FeatureGroupId, TableBatch> = BTreeMap::new();
     let mut streams = Vec::with_capacity(decoded.len());
-    for events in decoded {
-        let mut last_events = BTreeMap::new();
+    for (consumer, mut events) in decoded {
+        let left = events.groups.extract_if(.., |id, _| !groups.contains(id)).filter_map(|(id, group)| {
+            let committed = consumer.committed_of(id);
+            group.rows.iter().map(|row| row.sequence).find(|sequence| *sequence > committed)
+        });
+        let (first_left, mut last_events) = (left.min(), BTreeMap::new());
         for (id, group) in events.groups {
             last_events.extend(group.rows.last().map(|row| (id, row.sequence)));
             let batch = batches.entry(id).or_insert_with(|| TableBatch {
@@ -119,6 +161,7 @@ fn split_by_table(
         streams.push(FlushedStream {
             stream: events.stream,
             until: events.until,
+            first_left,
             blocked: events.blocked,
             last_events,
         });
@@ -163,31 +206,30 @@ async fn commit_all(
 
 impl FlushedStream {
     /// The stream is committed if every table with events of it has an offset that covers them, or is held.
-    fn outcome(
+    fn progress(
         mut self,
-        is_partial: bool,
         committed: &HashMap<FeatureGroupId, CommittedBatch>,
         held: &[FeatureGroupId],
-    ) -> FlushOutcome {
+    ) -> Option<StreamProgress> {
         let held = held.iter().copied().filter(|group| self.last_events.remove(group).is_some()).collect();
-        let success = match is_partial {
-            true => {
-                FlushOutcome::CommittedGroups { until: self.until, groups: self.last_events.keys().copied().collect() }
-            }
-            false => FlushOutcome::Committed { until: self.until, blocked: self.blocked, held },
-        };
+        let success = Some(StreamProgress {
+            until: self.first_left.map_or(self.until, |first| first - 1),
+            ahead: self.first_left.map(|_| (self.last_events.keys().copied().collect(), self.until)),
+            blocked: self.blocked.filter(|_| self.first_left.is_none()),
+            held,
+        });
         if is_planted(Mutant::AcknowledgesUncommitted) {
             return success;
         }
         if !self.last_events.keys().all(|group| committed.contains_key(group)) {
-            return FlushOutcome::Failed;
+            return None;
         }
         for (group, events) in &self.last_events {
             let offset = committed[group].offsets.get(&self.stream).copied().unwrap_or(0);
             let detail =
                 || format!("stream {} would be trimmed beyond table {group}: {offset} < {events}", self.stream);
             if !check(Invariant::TrimAfterCommit, offset >= *events, detail) {
-                return FlushOutcome::Failed;
+                return None;
             }
         }
         success

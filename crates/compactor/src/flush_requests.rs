@@ -11,8 +11,9 @@ use granary_proto::internal::TakeFlushRequestRequest;
 use granary_proto::internal::change_log_client::ChangeLogClient;
 use granary_runtime::Runtime;
 use granary_transport::ChannelPool;
-use granary_types::FeatureGroupId;
 use tokio::sync::watch;
+
+use crate::flush::FlushScope;
 
 /// How long a node may wait for a request before it responds.
 const POLL_WAIT: Duration = Duration::from_secs(10);
@@ -22,16 +23,6 @@ const PAUSE_AFTER_FAILURE: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone, Default)]
 pub(crate) struct FlushRequests(watch::Sender<Option<BTreeSet<u32>>>);
 
-/// The tables of a flush.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct FlushScope(BTreeSet<u32>);
-
-impl FlushScope {
-    pub(crate) fn contains(&self, group: FeatureGroupId) -> bool {
-        self.0.is_empty() || self.0.contains(&group.0)
-    }
-}
-
 impl FlushRequests {
     /// Waits until there is a request.
     pub(crate) async fn any(&self) {
@@ -39,7 +30,7 @@ impl FlushRequests {
     }
 
     pub(crate) fn take(&self) -> Option<FlushScope> {
-        self.0.send_replace(None).map(FlushScope)
+        self.0.send_replace(None).map(FlushScope::Requested)
     }
 
     /// Polls all nodes of the catalog. Ends with the catalog's updates.

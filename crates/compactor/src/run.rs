@@ -13,7 +13,7 @@ use granary_offline_store::Warehouse;
 use granary_proto::internal::{self, ReadSegmentsRequest, ReadSegmentsResponse};
 use granary_runtime::{Runtime, TaskKind};
 use granary_shard_client::ReplicaPolicy;
-use granary_types::{ShardId, StreamId, with_causes};
+use granary_types::{FeatureGroupId, ShardId, StreamId, with_causes};
 use parking_lot::Mutex;
 use prometheus::Registry;
 use tokio::sync::watch;
@@ -29,8 +29,8 @@ use crate::change_log_reader::ChangeLogReader;
 use crate::commit::TableWriter;
 use crate::external_files::FileImporter;
 use crate::failpoint::Failpoint;
-use crate::flush::{FlushOutcome, flush};
-use crate::flush_requests::{FlushRequests, FlushScope};
+use crate::flush::{FlushScope, flush};
+use crate::flush_requests::FlushRequests;
 use crate::maintenance::{OptimizeTrigger, TableMaintainer};
 use crate::metadata::MetadataPublisher;
 use crate::metrics::Metrics;
@@ -198,6 +198,7 @@ impl Compactor {
 
     async fn run_rounds(&mut self) {
         let (mut is_busy, mut catalog_version, mut last_round) = (true, None, self.runtime.instant());
+        let mut next_part = None;
         for round in 0..usize::MAX {
             let catalog = self.catalog.borrow_and_update().clone();
             self.update_consumers(&catalog);
@@ -213,7 +214,8 @@ impl Compactor {
             let requested = if began >= self.next_requested_flush { self.flush_requests.take() } else { None };
             // Slots are hashed, so a few streams show whether all of them have much to read.
             let was_away = began >= std::mem::replace(&mut last_round, began) + self.settings.flush_interval;
-            let in_turns = !is_busy && !was_away && requested.is_none() && !self.is_flush_due(&catalog);
+            let in_turns =
+                !is_busy && !was_away && requested.is_none() && next_part.is_none() && !self.is_flush_due(&catalog);
             let turns =
                 if in_turns { self.consumers.len().div_ceil(STREAMS_PER_POLL).clamp(1, POLL_TURNS_MAX) } else { 1 };
             // A follower may not have sealed the awaited events yet.
@@ -222,20 +224,25 @@ impl Compactor {
             let has_filled =
                 self.consumers.values().any(|one| one.is_urgent() || one.buffered_bytes() >= self.buffer_share());
             is_busy = new_bytes * turns > self.settings.flush_bytes / 4;
-            if self.is_flush_due(&catalog) {
-                self.flush(&catalog, &FlushScope::default()).await;
-            } else if let Some(scope) = &requested {
+            if let Some(scope) = &requested {
                 self.flush(&catalog, scope).await;
-            }
-            self.acknowledge().await;
-            if requested.is_some() {
+                self.acknowledge().await;
                 let now = self.runtime.instant();
                 self.next_requested_flush = now + REQUESTED_FLUSH_PAUSE.max(now - began);
                 // A reader that still waits asks again.
                 self.flush_requests.take();
             }
+            let first_part = || self.is_flush_due(&catalog).then_some(FlushScope::From(FeatureGroupId(0)));
+            if let Some(scope) = next_part.take().or_else(first_part) {
+                next_part = self.flush(&catalog, &scope).await;
+            }
+            if next_part.is_none() {
+                let failed = self.consumers.values().filter(|it| it.has_failed).map(|it| it.stream);
+                failed.collect::<Vec<_>>().into_iter().for_each(|stream| self.restart(stream));
+            }
+            self.acknowledge().await;
             self.update_metrics();
-            if !(is_busy || has_filled && new_bytes > 0) {
+            if !(is_busy || next_part.is_some() || has_filled && new_bytes > 0) {
                 self.wait_for_poll().await;
             }
         }
@@ -338,7 +345,8 @@ impl Compactor {
             || ready().any(|one| is_old(one) || one.is_urgent() || one.buffered_bytes() >= share)
     }
 
-    async fn flush(&mut self, catalog: &Arc<CatalogView>, scope: &FlushScope) {
+    /// Returns the scope of the next part, if there is one.
+    async fn flush(&mut self, catalog: &Arc<CatalogView>, scope: &FlushScope) -> Option<FlushScope> {
         let (started, timer) = (self.runtime.instant(), self.metrics.flush_seconds.start_timer());
         let ready = self.consumers.values().filter(|consumer| self.may_flush(consumer, started, catalog));
         let mut ready: Vec<_> = ready.collect();
@@ -347,29 +355,24 @@ impl Compactor {
             .extract_if(.., |it| !self.coverage.covers(it.stream, it.buffered_index))
             .map(|it| it.stream)
             .collect();
-        let outcomes = flush(&ready, scope, catalog, &mut self.tables, &self.writer).await;
+        let outcome = flush(&ready, scope, catalog, &mut self.tables, &self.writer).await;
         timer.observe_duration();
         for consumer in self.consumers.values_mut().filter(|consumer| missed.contains(&consumer.stream)) {
             consumer.missed_index = consumer.buffered_index;
         }
-        for (stream, outcome) in outcomes {
-            match outcome {
-                FlushOutcome::Committed { until, blocked, held } => {
-                    let consumer = self.consumers.get_mut(&stream).expect("only streams with a consumer are flushed");
-                    if let Some(event) = blocked.filter(|_| !consumer.is_blocked()) {
-                        let (sequence, group) = (event.sequence, event.group);
-                        tracing::info!(%stream, sequence, %group, "event waits for a newer catalog");
-                    }
-                    consumer.flushed(until, blocked.map(|_| catalog.version));
-                    consumer.hold(held, self.runtime.instant());
-                }
-                FlushOutcome::CommittedGroups { until, groups } => {
-                    let consumer = self.consumers.get_mut(&stream).expect("only streams with a consumer are flushed");
-                    consumer.flushed_groups = Some((groups, until));
-                }
-                FlushOutcome::Failed => self.restart(stream),
+        for (stream, progress) in outcome.streams {
+            let consumer = self.consumers.get_mut(&stream).expect("only streams with a consumer are flushed");
+            let Some(progress) = progress else {
+                consumer.has_failed = true;
+                continue;
+            };
+            if let Some(event) = progress.blocked.filter(|_| !consumer.is_blocked()) {
+                let (sequence, group) = (event.sequence, event.group);
+                tracing::info!(%stream, sequence, %group, "event waits for a newer catalog");
             }
+            consumer.flushed(progress, catalog.version, self.runtime.instant());
         }
+        outcome.next_part
     }
 
     /// Reports to each shard how far the offsets of its stream were read back. Repeated in every round until its leader

@@ -1,11 +1,13 @@
 //! Events reach their tables while no compactor crashes.
 
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
 
+use granary_compactor::{Failpoint, FailpointHook, Settings};
 use granary_test_object_store::{ALWAYS, Fault, Request, is_commit};
-use granary_types::FeatureGroupStatus;
+use granary_types::{FeatureGroup, FeatureGroupStatus};
 
-use crate::cluster::{Cluster, group};
+use crate::cluster::{Cluster, TEST_TIMEOUT, group};
 
 #[tokio::test]
 async fn every_event_of_every_shard_reaches_its_table_once() {
@@ -138,6 +140,57 @@ async fn commits_with_lost_responses_are_not_repeated() {
         cluster.put_some(&groups, 5);
         cluster.wait_until_all_acknowledged().await;
     }
+    cluster.check_exactly_once().await;
+    compactor.abort();
+}
+
+/// With one table in flight, a flush of these has three parts.
+fn six_groups() -> Vec<FeatureGroup> {
+    ["sellers", "b", "c", "d", "e", "f"].into_iter().zip(1..).map(|(name, id)| group(id, name, 1)).collect()
+}
+
+#[tokio::test]
+async fn a_later_part_of_a_flush_takes_the_events_that_arrived_during_earlier_parts() {
+    let groups = six_groups();
+    let cluster = Cluster::start(2, &groups).await;
+    cluster.put_some(&groups, 6);
+    let (parts, writer, written) = (AtomicU32::new(0), Arc::clone(&cluster), groups.clone());
+    let hook = FailpointHook::new(move |failpoint| {
+        if failpoint == Failpoint::ReadBack && parts.fetch_add(1, Ordering::SeqCst) < 2 {
+            writer.put_some(&written, 6);
+        }
+        std::future::ready(())
+    });
+    let settings = Settings { tables_in_flight: 1, hook: Some(hook), ..Cluster::fast_settings() };
+    let compactor = cluster.compactor_with(settings);
+    cluster.wait_until_acknowledged(|_, _| 18).await;
+    cluster.check_exactly_once().await;
+    let last = cluster.warehouse.table(&groups[5]).await.expect("a table");
+    assert_eq!(last.version(), 1, "one commit has all three events of each shard");
+    compactor.abort();
+}
+
+#[tokio::test]
+async fn a_failing_table_does_not_stop_later_parts_of_a_flush() {
+    let groups = six_groups();
+    let cluster = Cluster::start(2, &groups).await;
+    cluster.objects.inject(Fault::LoseRequest, is_put_of_sellers, ALWAYS);
+    cluster.put_some(&groups, 6);
+    let mut puts = cluster.objects.puts.subscribe();
+    let compactor = cluster.compactor_with(Settings { tables_in_flight: 1, ..Cluster::fast_settings() });
+    let is_committed = async || {
+        let table = cluster.warehouse.existing_table(&groups[5]).await.expect("readable");
+        table.is_some_and(|table| table.version() > 0)
+    };
+    let committed = async {
+        while !is_committed().await {
+            puts.changed().await.expect("open");
+        }
+    };
+    tokio::time::timeout(TEST_TIMEOUT, committed).await.expect("committed in time");
+    assert!(cluster.acknowledgements().values().all(|sequence| *sequence == 0));
+    cluster.objects.heal();
+    cluster.wait_until_all_acknowledged().await;
     cluster.check_exactly_once().await;
     compactor.abort();
 }
