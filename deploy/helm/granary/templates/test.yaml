@@ -36,7 +36,7 @@ spec:
     {{- include "granary.testStep" (list . "get" "router" "get" $group "1") | nindent 4 }}
     {{- if and .Values.query.count .Values.compactors.count }}
     {{- /* Without the row this is a division by zero. */}}
-    {{- include "granary.testStep" (list . "history" "query" "sql" "--wait"
+    {{- include "granary.testStep" (list . "history" "query" "sql"
           (printf "SELECT 1 / count(*) AS found FROM %q WHERE city = 'Basel'" $group)) | nindent 4 }}
     {{- end }}
   containers:
