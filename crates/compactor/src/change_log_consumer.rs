@@ -11,12 +11,23 @@ use granary_types::{FeatureGroupId, ShardId, StreamId};
 use tokio::time::Instant;
 
 use crate::Error;
-use crate::flush::StreamProgress;
+use crate::decode::BlockedEvent;
 
 /// Events are flushed when they take this part of their change log's budget. Nodes may slow an ingest from a quarter on.
 const BUDGET_DIVISOR: u64 = 5;
 /// The time after which the events of held groups are read and written again.
 pub(crate) const HOLD_FOR: Duration = Duration::from_secs(10);
+
+/// What a flush has committed of one stream.
+#[derive(Debug)]
+pub(crate) struct StreamProgress {
+    /// Every event up to this one is in a commit whose offsets were read back (CL-3), or is of a held group.
+    pub(crate) until: u64,
+    /// For these groups the same holds up to a later event, because others were out of scope.
+    pub(crate) ahead: Option<(Vec<FeatureGroupId>, u64)>,
+    pub(crate) blocked: Option<BlockedEvent>,
+    pub(crate) held: Vec<FeatureGroupId>,
+}
 
 /// The consumer of one stream. All of its state may be dropped at any time.
 #[derive(Debug)]
@@ -286,7 +297,6 @@ mod tests {
     use granary_types::ClusterId;
 
     use super::*;
-    use crate::decode::BlockedEvent;
 
     const SECOND: Duration = Duration::from_secs(1);
 

@@ -12,7 +12,7 @@ use granary_types::mutants::{Mutant, is_planted};
 use granary_types::{FeatureGroupId, StreamId, with_causes};
 
 use crate::Error;
-use crate::change_log_consumer::{ChangeLogConsumer, HOLD_FOR};
+use crate::change_log_consumer::{ChangeLogConsumer, HOLD_FOR, StreamProgress};
 use crate::commit::{CommittedBatch, TableBatch, TableWriter};
 use crate::decode::{BlockedEvent, DecodedEvents, decode};
 use crate::failpoint::Failpoint;
@@ -48,17 +48,6 @@ impl FlushScope {
             }
         }
     }
-}
-
-/// What a flush has committed of one stream.
-#[derive(Debug)]
-pub(crate) struct StreamProgress {
-    /// Every event up to this one is in a commit whose offsets were read back (CL-3), or is of a held group.
-    pub(crate) until: u64,
-    /// For these groups the same holds up to a later event, because others were out of scope.
-    pub(crate) ahead: Option<(Vec<FeatureGroupId>, u64)>,
-    pub(crate) blocked: Option<BlockedEvent>,
-    pub(crate) held: Vec<FeatureGroupId>,
 }
 
 /// The result of a flush.
