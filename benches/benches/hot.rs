@@ -83,7 +83,7 @@ fn batch(first: u64, count: u64) -> Bytes {
             id,
             idempotency: granary_types::Idempotency::of_unique(id),
             stamped_feature: None,
-            kept: None,
+            named: None,
             slot: Slot(1),
             epoch: Epoch(1),
             group: FeatureGroupId(1),

@@ -76,12 +76,15 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         "granary/internal/v1/catalog.proto",
         "granary/internal/v1/admin.proto",
         "granary/internal/v1/backup.proto",
+        "granary/internal/v1/event.proto",
         "granary/internal/v1/job.proto",
         "granary/internal/v1/join.proto",
         "granary/internal/v1/source.proto",
         "granary/internal/v1/statistics.proto",
         "granary/internal/v1/usage.proto",
+        "granary/internal/v1/v12.proto",
         "granary/internal/v1/view.proto",
+        "granary/internal/v1/write.proto",
     ];
     for file in files {
         println!("cargo:rerun-if-changed={}", root.join(file).display());
@@ -108,6 +111,8 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".granary.internal.v1.MetaCommand.command.begin_restore")
         .boxed(".granary.internal.v1.MetaCommand.command.set_serving_log")
         .boxed(".granary.internal.v1.MetaCommand.command.define_source")
+        .boxed(".granary.internal.v1.Write.kind.restore")
+        .boxed(".granary.internal.v1.Write.kind.v12")
         .boxed(".granary.v1.FeatureGroup.serving_log")
         .boxed(".granary.v1.FeatureGroup.rejected_messages")
         .build_server(false)

@@ -171,6 +171,7 @@ class AsyncFeatureGroup:
         data: Any,
         *,
         merge: bool | Sequence[str] = False,
+        errors: Literal["raise", "skip"] = "raise",
         ttl: dt.timedelta | None = None,
         target: Target = None,
         write_id: bytes | None = None,
@@ -185,7 +186,7 @@ class AsyncFeatureGroup:
             is_pending = wait_for_views and await self._connection.run(are_pending(result.session))
             return replace(result, views_pending=True) if is_pending else result
         put = partial(self.sync.put, merge=merge, ttl=ttl, target=target, write_id=write_id, timeout=timeout)
-        return await asyncio.to_thread(put, data, wait_for_views=wait_for_views)
+        return await asyncio.to_thread(put, data, errors=errors, wait_for_views=wait_for_views)
 
     @overload
     async def get(  # type: ignore[overload-overlap]  # a text is also an iterable of texts

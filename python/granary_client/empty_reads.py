@@ -66,7 +66,7 @@ class EmptyReads:
     def _reason(self, group: str, statuses: set[int], keys: int, has_other_records: bool) -> str | None:
         has_expired = wire.ENTITY_STATUS_EXPIRED in statuses
         if keys and group in self._loaded_offline and not has_expired:
-            return "its rows were loaded only into the offline store; load(..., online=True, again=True) serves them"
+            return "its rows were loaded only into the offline store; load(..., again=True) serves them"
         if self._is_development:
             is_unusual = keys >= MIN_KEYS_IN_DEVELOPMENT
         else:
@@ -78,7 +78,7 @@ class EmptyReads:
             return "the records are older than their time to live or the look-back, which count from the event time"
         return (
             "no key matched; compare the keys with the group's identifiers(), which lack expired records and rows that "
-            "were loaded without online=True"
+            "were loaded with online=False"
         )
 
 

@@ -120,6 +120,20 @@ class PutInterrupted(GranaryError):
         self.refused = refused
 
 
+class RowsRefused(GranaryError, ValueError):
+    """A put has refused some rows, and has written all others. `errors="skip"` returns a result instead.
+
+    Attributes:
+        refused: The rows that were not written, in order, with their reasons.
+        written: The number of the other rows.
+    """
+
+    def __init__(self, message: str, written: int, refused: list[RefusedRow]) -> None:
+        super().__init__(message)
+        self.written = written
+        self.refused = refused
+
+
 class MissingPackage(GranaryError, ImportError):
     """The call needs a package that is not installed. The message has the command that installs it."""
 
@@ -130,6 +144,10 @@ class DevServerError(GranaryError):
 
 class OnlyNullsWarning(UserWarning):
     """A training set or a read has no value from a feature group, probably by mistake. The message says why."""
+
+
+class NotDeletedWarning(UserWarning):
+    """A delete is in the history, but the record is still served, because it has a newer event time."""
 
 
 def warn(message: str, category: type[Warning] = UserWarning) -> None:

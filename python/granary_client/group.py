@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import datetime as dt
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from itertools import islice
 from dataclasses import replace
+from functools import partial
+from itertools import islice
 from typing import Any, Literal, overload
 
 from . import control, records
@@ -15,6 +16,7 @@ from .features import get_many, join_tables
 from .frames import check_dicts, check_keys, check_same_keys, frame_columns, is_frame, prepare_put, to_arrow
 from .group_table import TableCalls
 from .ingest import PutResult, put_many, put_one
+from .load import merged_features
 from .records import Target
 from .schema import Schema
 from .selection import (
@@ -85,6 +87,7 @@ class FeatureGroup(TableCalls):
         data: Any,
         *,
         merge: bool | Sequence[str] = False,
+        errors: Literal["raise", "skip"] = "raise",
         progress: bool = False,
         ttl: dt.timedelta | None = None,
         target: Target = None,
@@ -100,9 +103,9 @@ class FeatureGroup(TableCalls):
         Args:
             data: A dict for one record, or a frame, Arrow table or list of dicts for many. Features for which a frame
                 has no column become null, with a `MissingFeaturesWarning`.
-            merge: The frame holds only some features, and each row gets the others from the row that stood at its event
-                time. This is `load(data, merge=merge, online=True, again=True)`: it takes seconds, needs the
-                permissions of a load, writes all rows or none, and does not report superseded rows.
+            merge: The rows are patches: they set only the features that have a column, and the others keep their
+                values. A list names these features, and then the data must have exactly their columns.
+            errors: With `skip`, refused rows are in the result, with a warning, and raise no error.
             progress: Prints the number of written rows.
             ttl: How long after their event time these records are served, and joined to training sets.
             target: Writes only to the `online` or the `offline` store. The default is all stores of the group.
@@ -114,25 +117,22 @@ class FeatureGroup(TableCalls):
             timeout: Seconds for which a batch of rows is repeated while the server is overloaded or away, at most 600.
 
         Returns:
-            The number of written rows, and the refused ones with their reasons. There is also a warning for these.
+            The number of written rows, and the rows that newer events have superseded.
 
         Raises:
             InvalidRequest: For one dict that is wrong, or an unknown column. Nothing was written.
+            RowsRefused: If some of many rows are invalid. It lists them, and all other rows were written.
             PutInterrupted: If the server was away or overloaded for too long, or access ended after some rows.
         """
+        if errors not in ("raise", "skip"):
+            raise InvalidRequest(f"errors is 'raise' or 'skip', got {errors!r}")
         if wait_for_views:
-            if merge is not False:
-                raise InvalidRequest("a merge is a load: use `wait` of the feature view in place of wait_for_views")
-            result = self.put(data, progress=progress, ttl=ttl, target=target, write_id=write_id, timeout=timeout)
+            put = partial(self.put, merge=merge, errors=errors, progress=progress, ttl=ttl, target=target)
+            result = put(data, write_id=write_id, timeout=timeout)
             return replace(result, views_pending=self._connection.run(are_pending(result.session)))
-        if merge is not False:
-            if isinstance(data, list):
-                check_same_keys(data)
-                data = to_arrow(data, self._schema_with(set().union(*data)).types)
-            if not is_frame(data) or ttl or target or write_id:
-                raise InvalidRequest("merge takes many rows, and no ttl, target or write_id; `update` changes a record")
-            return PutResult(written=self.load(data, merge=merge, online=True, again=True).rows)
-        options = records.put_options(self._time_zone, ttl, target)
+        options = records.put_options(self._time_zone, ttl, target, merge is not False)
+        if options.merge:
+            data = self._to_patches(data, merge)
         if isinstance(data, Mapping):
             request = records.put_request(self._schema_with(data), data, write_id, options)
             return self._connection.run(put_one(self.schema, request))
@@ -153,7 +153,22 @@ class FeatureGroup(TableCalls):
             options=options,
             timeout=timeout,
             progress=progress,
+            skips_errors=errors == "skip",
         )
+
+    def _to_patches(self, data: Any, merge: bool | Sequence[str]) -> Any:
+        """Converts the data of a merge to a table, because a dict cannot tell a null from a feature that it leaves out."""
+        data = [data] if isinstance(data, Mapping) else data
+        if isinstance(data, (list, tuple)):
+            check_same_keys(data)
+        elif not is_frame(data):
+            raise InvalidRequest(f"a put takes a dict, a frame or a list of dicts, got {type(data).__name__}")
+        schema = self._schema_with(frame_columns(data) if is_frame(data) else set().union(*data))
+        table = to_arrow(data, schema.types)
+        columns = {name for name in table.column_names if name in schema.value_features}
+        if different := sorted(columns.symmetric_difference(merged_features(schema, merge, table))):
+            raise InvalidRequest(f"the merged features and the columns differ in {', '.join(different)}")
+        return table
 
     @overload
     def get(  # type: ignore[overload-overlap]  # a text is also an iterable of texts
@@ -212,16 +227,17 @@ class FeatureGroup(TableCalls):
         target: Literal["online"] | None = None,
         write_id: bytes | None = None,
     ) -> Session:
-        """Replaces some values of a record. None, NaN and other missing values set a feature to null.
+        """Patches a record: sets some features, and leaves the others. A missing value, such as None, sets a null.
+
+        Without the event time feature among `values`, they count from now on.
 
         Args:
-            ttl: Replaces the record's time to live. `values` must then have a new event time.
+            ttl: The time to live of the new values. By default it is the longest that the record's values have.
             target: With `online`, the history does not get the update.
             write_id: 16 bytes. Calls with the same id are applied once.
 
         Raises:
             NotFound: If there is no record.
-            Conflict: If `values` has an older event time than the record.
         """
         key, options = record_identifier(self.schema, record), records.put_options(self._time_zone, ttl, target)
         return self._connection.run(records.update(self._schema_with(values), key, values, write_id, options))
@@ -230,6 +246,8 @@ class FeatureGroup(TableCalls):
         self, record: RecordKey, event_time: Any = None, *, hard: bool = False, target: Target = None
     ) -> Session:
         """Deletes a record as of an event time. The history stays.
+
+        A record with a newer event time stays in place, with a `NotDeletedWarning`.
 
         Args:
             event_time: A time, or its text in the format of the event time feature. None if the group has no event

@@ -37,7 +37,7 @@ T = TypeVar("T")
 class LoadOptions(TypedDict, total=False):
     """The options of `FeatureGroup.load` that do not change the type of its result."""
 
-    online: bool
+    online: bool | None
     records_per_second: int | None
     merge: bool | Sequence[str]
     select: str | None
@@ -89,7 +89,7 @@ class TableCalls:
         self,
         data: Any,
         *,
-        online: bool = False,
+        online: bool | None = None,
         records_per_second: int | None = None,
         merge: bool | Sequence[str] = False,
         select: str | None = None,
@@ -101,7 +101,7 @@ class TableCalls:
         timeout: float | None = None,
         detach: bool = False,
     ) -> LoadResult | Job | None:
-        """Writes history directly into the offline store, much faster than `put`: all rows, or none.
+        """Writes rows into both stores as files, much faster than `put`: all rows, or none.
 
         The group remembers each file and frame by its content. What was loaded before is skipped, with a
         `RepeatedLoadWarning`, so a load that failed can be repeated. Files are read as by `granary load`. Times without
@@ -111,10 +111,10 @@ class TableCalls:
             data: A frame of pandas or Polars, a PyArrow table, or one or several files or directories of Parquet,
                 Arrow, CSV or JSON lines, or Delta tables. They may be `s3://` URLs, which are read with the credentials
                 of the environment. Features without a column are null in the new rows, with a `MissingFeaturesWarning`.
-            online: Also makes the newest row of each record its online value, unless the record has a newer event time.
-            records_per_second: With `online`, the most records that the online store gets in a second.
-            merge: The rows hold only these features, and get the others from the rows that stood at their event times.
-                True stands for the columns of a frame.
+            online: False loads into the history alone. By default the online store gets the newest row of each record, if
+                the group has one, and True fails if it has none.
+            records_per_second: The most records that the online store gets in a second.
+            merge: The rows are patches, which set only these features. True stands for the columns of a frame.
             select: A select list in SQL that computes the features from the columns of a row, such as
                 `"card, ts AS at, cents / 100.0 AS amount"`.
             where: A condition in SQL over the columns of a row. Other rows are left out.
@@ -129,7 +129,7 @@ class TableCalls:
         Raises:
             InvalidRequest: If a file cannot be read, or a row is invalid. The message has the first 20 rows, counted
                 from 1 in each file.
-            AlreadyExists: If `id` was used for other data, or if `online` is set and a file was loaded without it.
+            AlreadyExists: If `id` was used for other data, or if `online` is True and a file is only in the history.
         """
         options = load_options(
             self.schema,
@@ -147,7 +147,7 @@ class TableCalls:
             self.describe()
         result = load(self._connection, self.schema, data, options, merge, timeout, detach)
         if isinstance(result, Job) or (result and result.rows):
-            self._empty_reads.reset(self.name, is_loaded_offline=not online)
+            self._empty_reads.reset(self.name, is_loaded_offline=online is False)
         return result
 
     def subscribe(
@@ -283,7 +283,6 @@ class TableCalls:
         written_until: Moment = dt.timedelta(),
         *,
         by: str | None = None,
-        with_updates: bool = False,
         apply: bool = False,
         detach: bool = False,
     ) -> Job:
@@ -293,14 +292,13 @@ class TableCalls:
             written_from: The beginning of the period: a datetime with a time zone, or a timedelta for so long ago.
             written_until: The end of the period, which is left out. The default is now, by the clock of this machine.
             by: Only the events that this principal has written.
-            with_updates: Also takes back the updates that have copied values of these events.
             apply: Writes the changes. By default the job's outcome only says what would change.
             detach: Returns the job at once. Check its outcome later, as this call otherwise does.
 
         Raises:
             Conflict: If some records were not restored. The outcome of the job that the message names lists them.
         """
-        request = jobs.revert_request(self.name, (written_from, written_until), by, with_updates, apply)
+        request = jobs.revert_request(self.name, (written_from, written_until), by, apply)
         job = self._run_job("Revert", request, detach)
         if apply:
             self._empty_reads.reset(self.name)

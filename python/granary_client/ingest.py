@@ -47,7 +47,7 @@ _NO_ACCESS = (errors.Unauthenticated, errors.PermissionDenied, errors.TlsError)
 
 
 class RefusedRowsWarning(UserWarning):
-    """Some rows of a put were refused. The result has all of them."""
+    """A put with `errors="skip"` has refused some rows. The result has all of them."""
 
 
 class MissingFeaturesWarning(UserWarning):
@@ -125,6 +125,7 @@ def table_batches(
             ttl=options.ttl,
             target_stores=options.stores,
             write_id=_row_id(write_id, start),
+            merge=options.merge,
         )
         yield _Batch(
             range(start, start + rows), Call(_PUT_RECORDS, request, _identity, ATTEMPT_TIMEOUT, schema.headers)
@@ -324,6 +325,7 @@ def put_many(
     options: PutOptions,
     timeout: float,
     progress: bool,
+    skips_errors: bool,
 ) -> PutResult:
     """Puts the rows of a table whose columns are prepared, or dicts. See `FeatureGroup.put`."""
     result = PutResult()
@@ -362,20 +364,19 @@ def put_many(
     result.superseded = sorted(ordered.positions[row] for row in result.superseded)
     # A put that is resumed does not know the sessions of its earlier rows.
     result.session = Session(() if first_row else tuple(sender.sessions))
-    _warn(schema, data, result)
+    if result.refused:
+        first = result.refused[0]
+        message = f"{len(result.refused)} of {len(data)} rows were refused, the first: row {first.row}: {first.reason}"
+        if not skips_errors:
+            others = f"the other {result.written} rows were written" if result.written else "no row was written"
+            raise errors.RowsRefused(f"{message}; {others}", result.written, result.refused)
+        errors.warn(message, RefusedRowsWarning)
+    if result.written and not options.merge:
+        columns = set().union(*data) if isinstance(data, Sequence) else set(data.column_names)
+        warn_of_missing([name for name in schema.value_features if name not in columns])
     return result
 
 
 def _by_position(refused: Iterable[RefusedRow], positions: Sequence[int]) -> list[RefusedRow]:
     """Numbers and sorts refused rows as the caller's data has them."""
     return sorted((RefusedRow(positions[it.row], it.reason) for it in refused), key=lambda it: it.row)
-
-
-def _warn(schema: Schema, data: pyarrow.Table | Sequence[Mapping[str, Any]], result: PutResult) -> None:
-    if result.refused:
-        first = result.refused[0]
-        message = f"{len(result.refused)} of {len(data)} rows were refused, the first: row {first.row}: {first.reason}"
-        errors.warn(message, RefusedRowsWarning)
-    if result.written:
-        columns = set().union(*data) if isinstance(data, Sequence) else set(data.column_names)
-        warn_of_missing([name for name in schema.value_features if name not in columns])

@@ -168,9 +168,7 @@ def _plain(value: Any) -> Any:
     return value if isinstance(value, (str, bytes, int, float)) else [_plain(item) for item in value]
 
 
-def revert_request(
-    group: str, period: tuple[Moment, Moment], by: str | None, with_updates: bool, apply: bool
-) -> wire.RevertRequest:
+def revert_request(group: str, period: tuple[Moment, Moment], by: str | None, apply: bool) -> wire.RevertRequest:
     """Checks the arguments of `FeatureGroup.revert`."""
     if by == "":
         raise errors.InvalidRequest("by is the name of a principal, or None for all")
@@ -179,6 +177,5 @@ def revert_request(
         written_from_us=to_micros(period[0], "written_from"),
         written_until_us=to_micros(period[1], "written_until"),
         principal=by,
-        with_updates=with_updates,
         apply=apply,
     )

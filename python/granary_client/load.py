@@ -68,7 +68,7 @@ class LoadResult(Card):
     Attributes:
         id: The id of the load, which its rows have in `granary_stream` as `load-<id>`.
         rows: The number of rows that were loaded.
-        online_records: With `online`, the number of records that the online store has got a row for.
+        online_records: The number of records that the online store has got a row for.
         already_loaded: Whether everything was loaded before, so that nothing has changed.
         skipped: The files that were left out, because they were loaded before.
         changed: The files that were loaded with all their rows, although their path was loaded before.
@@ -98,7 +98,7 @@ class _Source:
 def load_options(
     schema: Schema,
     *,
-    online: bool,
+    online: bool | None,
     records_per_second: int | None,
     again: bool,
     time_zone: str | None,
@@ -138,7 +138,7 @@ def load(
 ) -> LoadResult | jobs.Job | None:
     """Loads a frame, or files and directories. First asks which of them the group knows, and sends only the others."""
     table = _to_table(schema, data, options) if is_frame(data) else None
-    options.merged_features.extend(_merged_features(schema, merge, None if options.select else table))
+    options.merged_features.extend(merged_features(schema, merge, None if options.select else table))
     sources, result = _file_sources(data) if table is None else [_frame_source(table)], LoadResult(options.load_id)
     plan = connection.run(
         Call(_PLAN, _with(options, options.load_id, sources), lambda it: it, timeout or _PLAN_TIMEOUT)
@@ -223,7 +223,7 @@ def _messages(parts: Iterator[bytes | pyarrow.Table]) -> Iterator[wire.LoadReque
             )
 
 
-def _merged_features(schema: Schema, merge: bool | Sequence[str], table: pyarrow.Table | None) -> Sequence[str]:
+def merged_features(schema: Schema, merge: bool | Sequence[str], table: pyarrow.Table | None) -> Sequence[str]:
     """`table` is the frame, if its columns are the features."""
     if merge is False:
         return []

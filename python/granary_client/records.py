@@ -48,11 +48,12 @@ class PutOptions:
     time_zone: str | None
     ttl: wire.Ttl | None
     stores: list[wire.TargetStore]
+    merge: bool
 
 
-def put_options(time_zone: str | None, ttl: dt.timedelta | None, target: Target) -> PutOptions:
+def put_options(time_zone: str | None, ttl: dt.timedelta | None, target: Target, merge: bool = False) -> PutOptions:
     """Checks the arguments of `FeatureGroup.put` and `FeatureGroup.update`."""
-    return PutOptions(time_zone, to_ttl(ttl), _stores(target))
+    return PutOptions(time_zone, to_ttl(ttl), _stores(target), merge)
 
 
 def _stores(target: Target) -> list[wire.TargetStore]:
@@ -113,7 +114,14 @@ def delete(
         target_stores=_stores(target),
         write_id=os.urandom(16),
     )
-    return Call(DELETE_RECORD, request, _session)
+
+    def parse(response: wire.WriteResponse) -> Session:
+        if newer := response.newer_event_time:
+            message = f"record {identifier!r} is not deleted, because it has the newer event time {newer}"
+            errors.warn(message, errors.NotDeletedWarning)
+        return _session(response)
+
+    return Call(DELETE_RECORD, request, parse)
 
 
 def _session(response: wire.WriteResponse) -> Session:

@@ -508,8 +508,8 @@ class Store(QueryCalls, DefinitionFileCalls):
                 read by one call.
             inputs: The request inputs of the feature service, by name: `{"amount": [9.5, 120.0]}`. A single value, or a
                 list with one vector, counts for all rows.
-            at: The cut-off of views and the value of `request.time`, for replays; by default now. Stored features are
-                always the latest values.
+            at: The cut-off of views and the value of `request.time`, for replays; by default now. The read fails if a
+                stored record has changed since then.
             roles: As in `create_feature_service`, for a list of features. So are `keys`, `look_back` and `defaults`.
             consistency: `linearizable` sees every acknowledged write. At the other levels any replica may answer: a
                 `Session` sees the write that returned the session, a timedelta sees the writes that were acknowledged

@@ -67,7 +67,7 @@ def test_the_last_row_of_a_record_wins_in_both_stores(
     )
     views = pa.Table.from_pandas(data).set_column(0, "user_id", pa.array(ids, pa.string_view()))
     with pytest.warns(granary.RefusedRowsWarning) as warned:
-        result = group.put({"frame": data, "dicts": data.to_dict("records"), "views": views}[form])
+        result = group.put({"frame": data, "dicts": data.to_dict("records"), "views": views}[form], errors="skip")
     assert (result.written, [refused.row for refused in result.refused], warned[0].filename) == (
         2_500,
         [2_500],

@@ -61,7 +61,7 @@ def test_a_merge_changes_no_other_feature_at_any_cut_off(store: granary.DevStore
     before, served_before = joined(store, group, *labels), [served(group, id) for id in ids]
 
     scores = {(id, hour): dice.randrange(1_000) for id in ids for hour in dice.sample(range(19), 3)}
-    group.load(frame(*((*key, score) for key, score in scores.items())), merge=True, online=True)
+    group.load(frame(*((*key, score) for key, score in scores.items())), merge=True)
 
     def others(rows: list[dict[str, Any]]) -> list[Any]:
         return [(row["n"], row["v"], row["rank"]) for row in rows]
@@ -87,7 +87,7 @@ def test_missing_columns_get_a_warning_unless_they_are_merged(store: granary.Dev
         assert group.load(frame(("b", 1, 7))).missing_features == ["n", "v", "rank"]
     assert [warning.filename for warning in [*caught, *also_caught]] == [__file__] * 2
     assert group.put(frame(("a", 1, 6)), merge=True).written == 1
-    assert group.load(frame(("a", 1, 2), feature="rank"), merge=True, online=True).missing_features == []
+    assert group.load(frame(("a", 1, 2), feature="rank"), merge=True).missing_features == []
     assert [served(group, "a")] == joined(store, group, ("a", 1)) == [{"n": 5, "v": None, "score": 6, "rank": 2}]
 
 
@@ -101,13 +101,13 @@ def test_a_list_of_dicts_is_merged_or_gets_a_warning(group: granary.FeatureGroup
 
 
 def test_a_frame_is_merged_again_into_a_new_feature_of_the_same_name(group: granary.FeatureGroup) -> None:
-    group.load(frame(("a", 1, 6)), merge=True, online=True)
+    group.load(frame(("a", 1, 6)), merge=True)
     group.drop_features("score")
     group.optimize()
     group.add_features({"score": "Integral"})
-    assert group.load(frame(("a", 1, 6)), merge=True, online=True).rows == 1 and served(group, "a")["score"] == 6
+    assert group.load(frame(("a", 1, 6)), merge=True).rows == 1 and served(group, "a")["score"] == 6
     with pytest.warns(granary.RepeatedLoadWarning):
-        group.load(frame(("a", 1, 6)), merge=True, online=True)
+        group.load(frame(("a", 1, 6)), merge=True)
 
 
 def test_the_command_line_merges_a_file_that_was_loaded_without_merging(
@@ -120,7 +120,7 @@ def test_the_command_line_merges_a_file_that_was_loaded_without_merging(
     path = tmp_path / "scores.csv"
     path.write_text(f"id,at,score\na,{START + HOUR},7\n")
     group.put({"id": "a", "at": START, "n": 5})
-    began, blanked = now(), load()
+    began, blanked = now(), load("--no-online")
     assert json.loads(blanked.stdout)["missing_features"] == ["n", "v", "rank"] and "--merge" in blanked.stderr
     group.revert(began, now(), apply=True)
     for options, message in [
@@ -131,26 +131,28 @@ def test_the_command_line_merges_a_file_that_was_loaded_without_merging(
     ]:
         refused = load("--merge", options)
         assert refused.returncode == 2 and message in refused.stderr.replace('\\"', '"'), refused.stderr
-    assert [json.loads(load("--merge", "score").stdout)["already_loaded"] for _ in range(2)] == [False, True]
+    assert [json.loads(load("--merge", "score", "--no-online").stdout)["already_loaded"] for _ in range(2)] == [False, True]
     assert [(row["n"], row["score"]) for row in joined(store, group, ("a", 0), ("a", 1))] == [(5, None), (5, 7)]
     assert served(group, "a")["score"] is None
 
 
-def test_a_revert_takes_back_the_merged_rows_that_have_copied_its_events(
+def test_a_revert_keeps_the_merged_rows_that_have_copied_its_events(
     store: granary.DevStore, group: granary.FeatureGroup
 ) -> None:
     group.put({"id": "a", "at": START, "n": 1})
     began = now()
     group.put({"id": "a", "at": START + 2 * HOUR, "n": 666})
     ended = now()
-    group.load(frame(("a", 1, 10), ("a", 2, 20), ("a", 3, 30)), merge=True, online=True)
-    outcome = group.revert(began, ended, with_updates=True, apply=True).outcome
-    assert outcome and outcome["dependent_updates"] == 2
-    expected = {"n": 1, "v": None, "score": 10, "rank": None}
-    assert joined(store, group, ("a", 1), ("a", 2), ("a", 3)) == [expected] * 3 and served(group, "a") == expected
+    group.load(frame(("a", 1, 10), ("a", 2, 20), ("a", 3, 30)), merge=True)
+    group.revert(began, ended, apply=True)
+    expected = [{"n": 1, "v": None, "score": score, "rank": None} for score in (10, 20, 30)]
+    assert joined(store, group, ("a", 1), ("a", 2), ("a", 3)) == expected and served(group, "a") == expected[-1]
+    # Other engines take the latest row of the files.
+    newest = f'SELECT n, score FROM "{group.name}$raw" ORDER BY granary_event_time DESC, write_time DESC LIMIT 1'
+    assert store.sql(newest).dicts() == [{"n": 1, "score": 30}]
 
 
-def test_a_merged_row_depends_on_the_delete_after_which_it_has_found_no_record(
+def test_the_revert_of_a_delete_brings_back_the_other_features_of_a_later_merge(
     store: granary.DevStore, group: granary.FeatureGroup
 ) -> None:
     group.put({"id": "a", "at": START, "n": 1})
@@ -160,32 +162,20 @@ def test_a_merged_row_depends_on_the_delete_after_which_it_has_found_no_record(
     group.put({"id": "expired", "at": START, "n": 1}, ttl=HOUR)
     ended = now()
     group.put(frame(("a", 2, 3), ("expired", 2, 4)), merge=True)
-    outcome = group.revert(began, ended, with_updates=True, apply=True).outcome
-    assert outcome and outcome["dependent_updates"] == 1 and served(group, "expired")["score"] == 4
-    assert [served(group, "a")] == joined(store, group, ("a", 2)) == [{"n": 1, "v": None, "score": None, "rank": None}]
+    group.revert(began, ended, apply=True)
+    assert served(group, "expired")["score"] == 4
+    assert [served(group, "a")] == joined(store, group, ("a", 2)) == [{"n": 1, "v": None, "score": 3, "rank": None}]
 
 
-def test_a_merge_that_could_not_go_online_loads_nothing(store: granary.DevStore, group: granary.FeatureGroup) -> None:
-    def put(*arguments: str) -> None:
-        command = [os.environ["GRANARY"], "put", group.name, f"at={START:%Y-%m-%dT%H:%M:%SZ}", *arguments]
-        subprocess.run([*command, "--endpoint", store.endpoint], check=True, capture_output=True)
-
-    group.add_features({"sizes": "Set[Integral]"})
-    put("id=a", "n=1")
-    put("id=a", "n=2", "--target=online")
-    put("id=b", 'sizes:=["1","01"]')
-    with pytest.raises(granary.Conflict, match="only the online store has.*first=.a"):
-        group.put(frame(("a", 1, 7)), merge=True)
-    with pytest.raises(granary.InvalidRequest, match="after the merge.*sizes.*record=.b"):
-        group.put(frame(("b", 1, 7)), merge=True)
-    with pytest.raises(granary.InvalidRequest, match="not among the merged features"):
-        group.put(frame(("c", 1, 7)), merge=["rank"])
-    assert served(group, "a")["n"] == 2 and [row["score"] for row in joined(store, group, ("a", 1), ("b", 1))] == [None] * 2
-
-    delete = [os.environ["GRANARY"], "delete", group.name, "a", "--hard", f"--event-time={START:%Y-%m-%dT%H:%M:%SZ}"]
-    subprocess.run([*delete, "--target=online", "--endpoint", store.endpoint], check=True, capture_output=True)
-    with pytest.raises(granary.Conflict, match="only the online store has.*first=.a"):
-        group.put(frame(("a", 1, 7)), merge=True)
+def test_a_merge_leaves_each_store_its_other_values(store: granary.DevStore, group: granary.FeatureGroup) -> None:
+    group.put({"id": "a", "at": START, "n": 1})
+    group.put({"id": "a", "at": START, "n": 2}, target="online")
+    group.put(frame(("a", 1, 7)), merge=True)
+    group.load(frame(("a", 2, 8), feature="rank"), merge=True)
+    with pytest.raises(granary.InvalidRequest, match="differ in rank, score"):
+        group.put(frame(("a", 3, 9)), merge=["rank"])
+    assert served(group, "a") == {"n": 2, "v": None, "score": 7, "rank": 8}
+    assert joined(store, group, ("a", 3)) == [{"n": 1, "v": None, "score": 7, "rank": 8}]
 
 
 def merge_around(store: granary.DevStore, group: granary.FeatureGroup, meanwhile: Callable[[], object]) -> None:
@@ -212,10 +202,8 @@ def test_a_merge_undoes_no_put_that_comes_while_it_runs(store: granary.DevStore,
     assert [(row["n"], row["score"]) for row in rows] == [(2, 9), (1, 8)]
 
 
-def test_of_two_merges_at_the_same_time_one_must_be_repeated(store: granary.DevStore, group: granary.FeatureGroup) -> None:
-    with pytest.raises(granary.Unavailable, match="another load of the group was committed meanwhile"):
-        merge_around(store, group, lambda: group.put(frame(("a", 0, 3), feature="rank"), merge=True))
-    merge_around(store, group, lambda: None)
+def test_two_merges_at_the_same_time_both_count(store: granary.DevStore, group: granary.FeatureGroup) -> None:
+    merge_around(store, group, lambda: group.load(frame(("a", 0, 3), feature="rank"), merge=True))
     assert [served(group, "a")] == joined(store, group, ("a", 0)) == [{"n": None, "v": None, "score": 7, "rank": 3}]
 
 
@@ -226,7 +214,9 @@ def test_composite_keys_write_times_and_expectations(store: granary.DevStore, ne
     pairs.put({"user": 1, "shop": "a|b", "n": 5})
     before = now()
     with pytest.raises(granary.InvalidRequest, match=r"after the merge, .*n is not null.*record=.2\|c"):
-        pairs.put(pyarrow.table({"user": [1, 2], "shop": ["a|b", "c"], "score": [7, 8]}), merge=True)
+        pairs.load(pyarrow.table({"user": [1, 2], "shop": ["a|b", "c"], "score": [7, 8]}), merge=True)
+    with pytest.raises(granary.RowsRefused, match="expectation.*no row was written"):
+        pairs.put(pyarrow.table({"user": [2], "shop": ["c"], "score": [8]}), merge=True)
     pairs.put(pyarrow.table({"user": [1, 1], "shop": ["a|b"] * 2, "score": [6, 7]}), merge=True)
     assert pairs.get((1, "a|b")) == {"user": 1, "shop": "a|b", "n": 5, "score": 7}
     labels = pyarrow.table({"user": [1, 1], "shop": ["a|b"] * 2, "cut": [before, now()]})

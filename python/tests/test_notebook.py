@@ -23,7 +23,7 @@ def shown(result: Any) -> str:
 def test_results_show_the_texts_of_users_as_texts(store: granary.Store, users: granary.FeatureGroup) -> None:
     users.update_feature("trips", description=MARKUP)
     with pytest.warns(granary.RefusedRowsWarning):
-        put = users.put([RECORD, RECORD | {"trips": MARKUP}])
+        put = users.put([RECORD, RECORD | {"trips": MARKUP}], errors="skip")
     service = store.create_feature_service(users.name, [f"{users.name}:trips"], description=MARKUP)
     plan, found = users.revert(dt.timedelta(hours=1)), pickle.loads(pickle.dumps(store.search_features(MARKUP)))
     for result in (users, put, service, plan, found, users.get([MARKUP]), granary.Identity(MARKUP, [], False)):

@@ -66,11 +66,12 @@ def test_a_frame_is_returned_as_it_was_put(store: granary.DevStore) -> None:
         assert read["city"].tolist() == frame["city"].tolist()
 
 
-def test_wrong_rows_are_returned_and_the_others_are_written(users: granary.FeatureGroup) -> None:
+def test_wrong_rows_are_raised_and_the_others_are_written(users: granary.FeatureGroup) -> None:
     frame = pd.DataFrame({"user_id": ["a", None, "c", "d", "e"], "updated": [DAY] * 5, "trips": [1, 2, 3.5, None, 5]})
     frame.loc[4, "updated"] = pd.NaT
-    with pytest.warns(granary.RefusedRowsWarning, match="3 of 5 rows were refused, the first: row 1: "):
-        result = users.put(frame)
+    with pytest.raises(granary.RowsRefused, match="3 of 5 rows were refused, the first: row 1: .*other 2 rows") as raised:
+        users.put(frame)
+    result = raised.value
     assert result.written == 2
     assert [refused.row for refused in result.refused] == [1, 2, 4]
     assert result.refused[1].reason == 'feature "trips" takes an integer of 64 bits, got "3.5"'
@@ -81,7 +82,7 @@ def test_wrong_rows_are_returned_and_the_others_are_written(users: granary.Featu
 def test_wrong_dicts_are_returned_and_the_others_are_written(users: granary.FeatureGroup) -> None:
     rows = [{"user_id": "a", "updated": DAY}, {"user_id": "b", "updated": DAY.replace(tzinfo=None)}, {"user_id": "c"}]
     with pytest.warns(granary.RefusedRowsWarning):
-        result = users.put(rows)
+        result = users.put(rows, errors="skip")
     assert result.written == 1
     assert [refused.row for refused in result.refused] == [1, 2]
     assert "has no time zone" in result.refused[0].reason

@@ -171,7 +171,7 @@ def test_a_value_that_does_not_fit_is_refused_with_its_row(
     frame = pd.DataFrame({"id": ["a", "b"], "at": DAY, feature: [good, bad]})
     for data in (frame, frame.to_dict("records")):
         with pytest.warns(granary.RefusedRowsWarning):
-            (refused,) = group.put(data).refused
+            (refused,) = group.put(data, errors="skip").refused
         assert refused.row == 1 and feature in refused.reason and reason in refused.reason, refused
     with pytest.raises(granary.InvalidRequest, match=f"row 2: .*{feature}.*{reason}"):
         group.load(frame)

@@ -47,6 +47,7 @@ async fn six_seconds() -> Archive {
             online: true,
             offline: true,
             row: "row".into(),
+            kind: Some(granary_proto::internal::write::Kind::Put(Default::default())),
             ..Write::default()
         };
         let command =

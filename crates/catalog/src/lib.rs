@@ -36,7 +36,8 @@ use granary_types::ErrorKind;
 pub use entries::{NodeEntry, ReplicaEntry, ShardEntry};
 pub use key_states::KeyStates;
 pub use membership::{
-    CLUSTER_VERSION, DENY_BY_DEFAULT_VERSION, GROWTH_AND_RELAY_VERSION, Membership, RaftGroup, ReplicaMove,
+    CLUSTER_VERSION, DENY_BY_DEFAULT_VERSION, GROWTH_AND_RELAY_VERSION, HORIZON_VERSION, Membership, PATCH_VERSION,
+    RaftGroup, ReplicaMove,
 };
 pub use offline::{OfflineDefaults, resolve_offline};
 pub use policies::{POLICY_BYTES_MAX, Policies};

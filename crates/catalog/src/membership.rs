@@ -16,6 +16,10 @@ pub const CLUSTER_VERSION: u32 = 13;
 pub const DENY_BY_DEFAULT_VERSION: u32 = 13;
 /// From this version on, Raft groups can grow, and nodes relay calls.
 pub const GROWTH_AND_RELAY_VERSION: u32 = 13;
+/// From this version on, only groups with a horizon take event times far ahead.
+pub const HORIZON_VERSION: u32 = 13;
+/// From this version on, shards take patches.
+pub const PATCH_VERSION: u32 = 13;
 
 /// The changes of a cluster that are requested or in progress.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

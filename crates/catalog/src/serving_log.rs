@@ -9,7 +9,7 @@ use granary_proto::convert::{expression_from_wire, features_from_wire, type_to_w
 use granary_proto::signature::{given_name, split_key_name};
 use granary_proto::v1;
 use granary_types::computed::REQUEST;
-use granary_types::feature_group::{PUSH_SOURCE_TAG, TRUST_ONLINE_TAG, check_feature_name};
+use granary_types::feature_group::{PUSH_SOURCE_TAG, check_feature_name};
 use granary_types::schedule::ViewInput;
 use granary_types::serving_log::{LOG_ID, LoggedSelection, SERVED_AT, ServingLog};
 use granary_types::{CollectionType, Error, Feature, FeatureGroup, FeatureOrdinal, FeatureType};
@@ -57,7 +57,7 @@ impl NewServingLog {
         let (columns, layout) = lay_out(catalog, (service, version), &selected)?;
         let sources: Vec<_> = layout.inputs.iter().filter_map(|input| catalog.group_by_id(input.group)).collect();
         let retentions = sources.iter().map(|group| catalog.retention_seconds(group)).filter(|seconds| *seconds > 0);
-        let tags = service.tags.iter().filter(|(key, _)| ![PUSH_SOURCE_TAG, TRUST_ONLINE_TAG].contains(&key.as_str()));
+        let tags = service.tags.iter().filter(|(key, _)| *key != PUSH_SOURCE_TAG);
         let request = v1::CreateFeatureGroupRequest {
             name: match request.feature_group.as_str() {
                 "" => format!("{}_v{}_log", service.name, version.version),

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use granary_proto::convert::type_to_wire;
 use granary_proto::internal::{ProcessReport, SourceInheritance, SourceReport};
 use granary_proto::v1::{self, Source, SourcePartition, SourceStatus};
-use granary_types::feature_group::{PUSH_SOURCE_TAG, TRUST_ONLINE_TAG};
+use granary_types::feature_group::PUSH_SOURCE_TAG;
 use granary_types::rejected_messages::{FEATURES, MESSAGE_ID, REJECTED_AT};
 use granary_types::{Error, ErrorKind, Feature, FeatureGroup};
 
@@ -64,7 +64,7 @@ pub fn rejected_group(
     let seconds =
         if target_retention_seconds == 0 { RETENTION_SECONDS } else { target_retention_seconds.min(RETENTION_SECONDS) };
     let feature = |(name, kind): &(&str, _)| v1::Feature { name: (*name).to_owned(), ..type_to_wire(*kind, None) };
-    let tags = target.tags.iter().filter(|(key, _)| ![PUSH_SOURCE_TAG, TRUST_ONLINE_TAG].contains(&key.as_str()));
+    let tags = target.tags.iter().filter(|(key, _)| *key != PUSH_SOURCE_TAG);
     let ttl = v1::Ttl { unit: v1::TtlUnit::Seconds.into(), value: seconds as u32 };
     let request = v1::CreateFeatureGroupRequest {
         name: format!("{source}_rejected"),

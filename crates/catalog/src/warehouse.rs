@@ -3,14 +3,11 @@
 use std::collections::BTreeMap;
 
 use granary_proto::internal::meta_command::Command;
-use granary_proto::internal::{self, OfflineOnlyRows, SetWarehouse, meta_reply};
+use granary_proto::internal::{self, SetWarehouse, meta_reply};
 use granary_runtime::Runtime;
 use granary_types::{Error, ErrorKind, FeatureGroupId, TableWitness};
 use tonic::client::GrpcService;
 use tonic::codegen::{Body, Bytes, StdError};
-
-/// The most [`OfflineOnlyRows`] of one group.
-const OFFLINE_ONLY_ENTRIES_MAX: usize = 16;
 
 /// The one warehouse of a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
@@ -25,42 +22,12 @@ pub struct WarehouseEntry {
     /// When the last training set of each name was created, in milliseconds since the Unix epoch. The names are in lower case. A backup
     /// may have an earlier set.
     pub training_sets: BTreeMap<String, u64>,
-    /// The loads and imports that the online store lacks, the oldest first. Only for groups of the catalog.
-    pub offline_only_rows: BTreeMap<FeatureGroupId, Vec<OfflineOnlyRows>>,
 }
 
 impl WarehouseEntry {
     /// The witness of a group's table; the default if none was recorded.
     pub fn witness(&self, group: FeatureGroupId) -> TableWitness {
         self.witnesses.get(&group).copied().unwrap_or_default()
-    }
-
-    /// Adds an entry. If the group then has too many, its two oldest entries become one that covers both.
-    pub(crate) fn add_offline_only_rows(&mut self, rows: OfflineOnlyRows) {
-        let entries = self.offline_only_rows.entry(FeatureGroupId(rows.feature_group)).or_default();
-        entries.push(rows);
-        if entries.len() <= OFFLINE_ONLY_ENTRIES_MAX {
-            return;
-        }
-        let oldest = entries.remove(0);
-        let summary = &mut entries[0];
-        summary.load = None;
-        summary.newest_event_us = summary.newest_event_us.max(oldest.newest_event_us);
-        summary.written_at_us = summary.written_at_us.max(oldest.written_at_us);
-    }
-
-    /// Whether an entry that stays for good already refuses all writes that an entry for `rows` would refuse.
-    pub fn covers(&self, rows: &OfflineOnlyRows) -> bool {
-        let entries = self.offline_only_rows.get(&FeatureGroupId(rows.feature_group)).into_iter().flatten();
-        entries
-            .filter(|entry| entry.load.is_none())
-            .any(|entry| entry.newest_event_us >= rows.newest_event_us && entry.written_at_us >= rows.written_at_us)
-    }
-
-    /// The newest event time of the offline-only rows that were written after `after_us`.
-    pub fn newest_offline_only_us(&self, group: FeatureGroupId, after_us: i64) -> Option<i64> {
-        let later = self.offline_only_rows.get(&group)?.iter().filter(|rows| rows.written_at_us > after_us);
-        later.map(|rows| rows.newest_event_us).max()
     }
 
     /// Whether a training set with this name was saved after the set of `created_at_ms`.

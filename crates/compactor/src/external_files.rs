@@ -12,7 +12,6 @@ use std::time::Duration;
 use granary_catalog::watch::own_cluster;
 use granary_catalog::{CatalogView, set_warehouse};
 use granary_offline_store::{ImportSummary, OfflineTable, RejectedFiles, Warehouse};
-use granary_proto::internal::{OfflineOnlyRows, SetWarehouse};
 use granary_runtime::Runtime;
 use granary_transport::ChannelPool;
 use granary_types::{ApiError, FeatureGroup, FeatureGroupId, TableWitness, with_causes};
@@ -99,7 +98,7 @@ impl FileImporter {
                     turns.repeat(group.id);
                     continue;
                 }
-                self.scan(&catalog, &group, &mut state, &channels).await;
+                self.scan(&catalog, &group, &mut state).await;
                 if state.failing.contains(&group.id) || state.suspended.contains(&group.id) {
                     turns.repeat(group.id);
                 }
@@ -132,35 +131,11 @@ impl FileImporter {
         set_warehouse(&self.runtime, &nodes, recorded.raised_to(token + 1, &witnesses)).await
     }
 
-    /// Records in the catalog that the history gets rows which the online store lacks.
-    async fn announce(
-        &self,
-        group: &FeatureGroup,
-        newest_event_us: i64,
-        written_at_us: i64,
-        channels: &ChannelPool,
-    ) -> Result<(), ApiError> {
-        let catalog = self.catalog.borrow().clone();
-        let (Some(recorded), Some(_)) = (&catalog.warehouse, &group.online) else { return Ok(()) };
-        let rows = OfflineOnlyRows { feature_group: group.id.0, load: None, newest_event_us, written_at_us };
-        if recorded.covers(&rows) {
-            return Ok(());
-        }
-        let nodes: Vec<_> = catalog.nodes().iter().filter_map(|node| channels.get(&node.address).ok()).collect();
-        set_warehouse(&self.runtime, &nodes, SetWarehouse { offline_only_rows: Some(rows), ..recorded.change() }).await
-    }
-
     /// Imports the new files of one group, and logs the result.
-    async fn scan(
-        &self,
-        catalog: &CatalogView,
-        group: &Arc<FeatureGroup>,
-        state: &mut ScanState,
-        channels: &ChannelPool,
-    ) {
+    async fn scan(&self, catalog: &CatalogView, group: &Arc<FeatureGroup>, state: &mut ScanState) {
         let may_create = self.trim_points.is_untrimmed(group.id, catalog.shards().iter().map(|shard| shard.stream));
         let (table, rejected) = (state.open_tables.remove(&group.id), state.rejected.entry(group.id).or_default());
-        let import = self.import(table, group, may_create, rejected, channels);
+        let import = self.import(table, group, may_create, rejected);
         match self.runtime.run_outside_simulation(import).await {
             Ok(imported) => {
                 if state.failing.remove(&group.id) {
@@ -203,7 +178,6 @@ impl FileImporter {
         group: &Arc<FeatureGroup>,
         may_create: bool,
         rejected: &mut RejectedFiles,
-        channels: &ChannelPool,
     ) -> Result<Option<(OfflineTable, ImportSummary, TableWitness)>, Error> {
         let failed = |source| Error::Table { group: group.id, source };
         let table = match refreshed(table).await.map_err(failed)? {
@@ -218,15 +192,7 @@ impl FileImporter {
             None => return Ok(None),
         };
         table.evolve_schema(group).await.map_err(failed)?;
-        let import = table.announce_and_import(rejected, |newest_us| {
-            Box::pin(self.announce(group, newest_us, self.runtime.now_micros(), channels))
-        });
-        let summary = import.await.map_err(failed)?;
-        // The rows of another Delta writer are not read, so they count as rows up to the time at which their commit was seen.
-        if let Some(seen_us) = table.other_writer_seen_at_us().await.map_err(failed)? {
-            let announced = Box::pin(self.announce(group, seen_us, seen_us, channels)).await;
-            announced.map_err(|error| failed(granary_offline_store::Error::NotAnnounced(error)))?;
-        }
+        let summary = table.import_external_files(rejected).await.map_err(failed)?;
         let witness = table.witness().await.map_err(failed)?;
         Ok(Some((table, summary, witness)))
     }

@@ -2,5 +2,7 @@
 
 mod from_files;
 
-pub use from_files::{FeatureValues, convert_value, features_of, listed, missing_features, values_of};
+pub use from_files::{
+    FeatureValues, convert_value, features_of, listed, missing_features, values_of, without_zero_fractions,
+};
 pub use granary_columns::*;

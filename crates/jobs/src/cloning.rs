@@ -34,7 +34,7 @@ pub fn writing_jobs(warehouse: &Warehouse) -> BoxFuture<'_, Result<WritingJobs, 
         let mut ids = BTreeSet::new();
         for (id, objects) in store.running().await? {
             let request = store.input(&id).await?.and_then(|input| input.request);
-            if objects.has_decision() && !matches!(request, Some(Request::Load(options)) if !options.online) {
+            if objects.has_decision() && !matches!(request, Some(Request::Load(options)) if !options.online()) {
                 ids.insert(id);
             }
         }
@@ -82,7 +82,7 @@ pub fn copy_running_jobs<'a>(
             let is_wanted = match &input.request {
                 Some(Request::Purge(_) | Request::Drop(_)) => true,
                 Some(Request::Load(options)) => {
-                    options.online
+                    options.online()
                         && job.created_at_ms <= time_ms
                         && !objects.has_late_stop()
                         && !without_tables.contains(&job.feature_group)

@@ -22,6 +22,7 @@ mod data_loss;
 mod drop_group;
 mod dropped_groups;
 mod error;
+mod horizons;
 mod job;
 mod load;
 mod metrics;

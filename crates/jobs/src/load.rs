@@ -1,7 +1,7 @@
-//! `Load`: writes the rows that a client sends directly into the offline table, to backfill a group
+//! `Load`: writes the rows that a client sends into the offline table as files, and then into the online store
 //! (`docs/guides/load.md`).
 //!
-//! The table's load history says which files were loaded before, and these are skipped. With `online`, the rows
+//! The table's load history says which files were loaded before, and these are skipped. For the online store, the rows
 //! are also sorted, and [`online`] sends the newest row of each record to its shard after the commit. If that is
 //! interrupted, [`resume`] reads the rows back from the table.
 //!
@@ -9,9 +9,7 @@
 
 pub(crate) mod check;
 mod merge;
-mod offline_only;
 mod online;
-mod online_merge;
 mod plan;
 mod receive;
 mod resume;
@@ -21,16 +19,15 @@ use std::sync::Arc;
 
 use futures::TryStreamExt;
 use granary_auth::{Action, Caller, Resource};
+use granary_catalog::PATCH_VERSION;
 use granary_ingest::LocalZone;
-use granary_offline_store::{
-    Load, LoadHistory, LoadOutcome, LoadRecord, LoadState, OfflineTable, PastLoad, merge_stamp,
-};
+use granary_offline_store::{Load, LoadHistory, LoadOutcome, LoadRecord, LoadState, Named, OfflineTable, PastLoad};
 use granary_proto::internal::job_input::Request;
 use granary_proto::v1::job::Outcome;
 use granary_proto::v1::load_request::Part;
-use granary_proto::v1::{JobKind, KnownFileState, LoadOptions, LoadRequest, LoadResponse};
+use granary_proto::v1::{KnownFileState, LoadOptions, LoadRequest, LoadResponse};
 use granary_query::MemoryReservation;
-use granary_types::{ApiError, ErrorKind, FeatureGroup, WriteStamp};
+use granary_types::{ApiError, ErrorKind, FeatureGroup, WriteStamp, horizon};
 use serde_json::json;
 use tokio::sync::oneshot;
 use tonic::Streaming;
@@ -59,8 +56,6 @@ struct Call {
     plan: Plan,
     checker: RowChecker,
     table: OfflineTable,
-    /// The write time of the first row of a merge, once the merge has begun.
-    merged_at_us: Option<i64>,
 }
 
 /// The messages of a client. The channel is closed when they are dropped.
@@ -113,7 +108,7 @@ impl Context {
             }
             return Ok(call.into_plan());
         }
-        let response = match (&call.plan.earlier, call.options.online) {
+        let response = match (&call.plan.earlier, call.is_online()) {
             (Some(_), _) => Box::pin(self.repeat_load(job, &mut call, messages)).await?,
             (None, false) => Box::pin(self.load_offline(job, &mut call, messages)).await?,
             (None, true) => Box::pin(self.load_online(job, &mut call, messages)).await?,
@@ -134,17 +129,16 @@ impl Context {
         mut destination: Destination<'_, '_>,
     ) -> Result<Received, Error> {
         job.counted_step("receive rows", 0, "rows");
-        let Some(merged_at_us) = call.merged_at_us else {
+        if call.checker.merged.is_none() {
             return messages.read(Receiver::new(job, &self.query, call, destination)).await;
-        };
+        }
         let mut rows = PartialRows::new(&call.checker, &self.query)?;
         let receiver = Receiver::new(job, &self.query, call, Destination::Partial(&mut rows));
         let received = messages.read(receiver).await?;
         if received.response.invalid_rows == 0 {
             let merged = async {
-                let mut merged = rows.merge(self, job, merge_stamp(merged_at_us, &received.files)).await?;
+                let mut merged = rows.merge(self, job).await?;
                 while let Some(rows) = job.unless_stopped(merged.try_next()).await? {
-                    self.check_not_ahead_of_online(&call.checker, &rows).await?;
                     job.advance(rows.event_times.len());
                     destination.add(rows).await?;
                 }
@@ -175,11 +169,11 @@ impl Context {
             (files.collect::<Result<Vec<_>, _>>()?, merged_features(&group, &options.merged_features)?);
         let (zone, mut table) = (LocalZone::parse(&options.time_zone)?, self.intact_table(&group).await?);
         let plan = plan(&table.load_history().await?, &group, &options, &files, is_preview)?;
-        let ahead_max = self.warehouse.settings().event_time_ahead_max;
+        let ahead_max = horizon::ahead_max(&group.tags, self.warehouse.settings().event_time_ahead_max);
         let mut kept = caller.protected_features(&group)?.ordinals();
         kept.retain(|feature| merged.as_ref().is_some_and(|merged| !merged.contains(feature)));
         let checker = RowChecker { group, merged, kept, now_us: self.runtime.now_micros(), ahead_max, zone };
-        Ok(Call { options, files, plan, checker, table, merged_at_us: None })
+        Ok(Call { options, files, plan, checker, table })
     }
 
     async fn group_to_load(&self, caller: &Caller, options: &LoadOptions) -> Result<Arc<FeatureGroup>, Error> {
@@ -187,23 +181,29 @@ impl Context {
         group.check_not_view("loaded")?;
         match merged_features(&group, &options.merged_features)? {
             Some(merged) => {
+                let catalog = Arc::clone(&self.catalog.borrow());
+                if catalog.membership().is_formed() {
+                    catalog.membership().check_version(PATCH_VERSION, "merges")?;
+                }
                 caller.protected_features(&group)?.check_writable(merged, "leave the feature out of the merge")?
             }
             None => _ = caller.authorize_operation(granary_auth::Operation::LOAD, Resource::Group(&group))?,
         }
         check_path_name("the id of a load", &options.load_id)?;
-        if options.online {
+        if fills_online_store(options, &group) {
             BulkWriter::authorize(caller, &group)?;
         } else if options.records_per_second > 0 {
-            return Err(ApiError::invalid("only a load with `online` takes a limit of records per second").into());
+            return Err(
+                ApiError::invalid("only a load into the online store takes a limit of records per second").into()
+            );
         }
         let missing = match (&group.offline, &group.online) {
             (None, _) => "offline",
-            (_, None) if options.online => "online",
+            (_, None) if options.online() => "online",
             _ => return Ok(group),
         };
         let is_online_merge = group.offline.is_none() && !options.merged_features.is_empty();
-        let hint = if is_online_merge { ": use an update to change some features of an online record" } else { "" };
+        let hint = if is_online_merge { ": a put with `merge` changes some features of online records" } else { "" };
         Err(ApiError::invalid(format!("feature group {:?} has no {missing} store to load into{hint}", group.name))
             .into())
     }
@@ -232,7 +232,6 @@ impl Context {
                 job.step("write the files");
                 received.response.files = load.flush().await? as u64;
                 job.begin_commit_of_load(received.response.clone()).await?;
-                call.check_merge_is_current(job).await?;
             }
             Ok(received)
         };
@@ -245,7 +244,7 @@ impl Context {
         };
         let (state, files) = (LoadState::CompleteOffline, received.files.clone());
         let record = LoadRecord { state, files, fingerprint: None, again: call.loads_again() };
-        match Box::pin(self.commit_load(load, &call.checker.group, record)).await? {
+        match load.commit(record).await? {
             LoadOutcome::Committed => Ok(received.response),
             LoadOutcome::Overtaken => call.overtaken(&received).await,
         }
@@ -254,7 +253,7 @@ impl Context {
     async fn load_online(&self, job: &RunningJob, call: &mut Call, messages: Messages) -> Result<LoadResponse, Error> {
         let (memory, writer) = (self.reserve_for_load(job).await?, BulkWriter::new(self, job, &call.options));
         let sort_memory = memory.split(Sorter::memory_bytes(&self.query).min(memory.size() / 3));
-        let mut rows = OnlineRows::new(self, job, &call.checker, sort_memory);
+        let mut rows = OnlineRows::new(self, &call.checker, sort_memory);
         let stamps = writer.valid_stamps().await?;
         let mut load = call.begin_load(job, &memory, *stamps.start()).await?;
         if load.first_write_us() > stamps.end().micros() {
@@ -269,12 +268,12 @@ impl Context {
             }
             job.watch_purges().await?;
             job.step("write the files");
-            let (rows, fingerprint) = rows.finish().await?;
+            let (rows, fingerprint) = rows.finish();
             let (files, rows) = tokio::join!(load.flush(), job.unless_stopped(rows.finish()));
             let rows = rows?;
             received.response.files = files? as u64;
             job.begin_writes(received.response.clone()).await?;
-            call.check_merge_is_current(job).await.map(|()| (received, Some((rows, fingerprint))))
+            Ok((received, Some((rows, fingerprint))))
         };
         let (received, rows, fingerprint) = match prepared.await {
             Ok((received, Some((rows, fingerprint)))) => (received, rows, Some(fingerprint)),
@@ -285,7 +284,7 @@ impl Context {
         };
         let (state, files) = (LoadState::OnlinePending, received.files.clone());
         let record = LoadRecord { state, files, fingerprint, again: call.loads_again() };
-        if Box::pin(self.commit_load(load, &call.checker.group, record)).await? == LoadOutcome::Overtaken {
+        if load.commit(record).await? == LoadOutcome::Overtaken {
             return call.overtaken(&received).await;
         }
         drop(memory);
@@ -302,7 +301,13 @@ impl Context {
     }
 }
 
+/// Whether the rows of a load are for the online store too.
+fn fills_online_store(options: &LoadOptions, group: &FeatureGroup) -> bool {
+    options.online.unwrap_or(group.online.is_some())
+}
+
 fn operation(options: LoadOptions, group: Arc<FeatureGroup>, work: Work) -> Operation {
+    let options = LoadOptions { online: Some(fills_online_store(&options, &group)), ..options };
     let details = json!({
         "load_id": options.load_id, "online": options.online, "again": options.again, "merge": options.merged_features,
     });
@@ -310,6 +315,10 @@ fn operation(options: LoadOptions, group: Arc<FeatureGroup>, work: Work) -> Oper
 }
 
 impl Call {
+    fn is_online(&self) -> bool {
+        fills_online_store(&self.options, &self.checker.group)
+    }
+
     fn has_nothing_to_load(&self) -> bool {
         match &self.plan.earlier {
             Some(earlier) => earlier.state != LoadState::OnlinePending,
@@ -330,16 +339,16 @@ impl Call {
         after: WriteStamp,
     ) -> Result<Load, Error> {
         let principal = job.caller.principal().map(|it| Arc::clone(it.name()));
-        let mut load =
-            self.table.begin_load(&self.options.load_id, principal, self.options.online, memory.size()).await?;
+        let patch =
+            self.checker.merged.as_ref().map(|merged| Named::patch(&self.checker.group, merged.iter().copied()));
+        let kind = (self.is_online(), patch.as_ref());
+        let mut load = self.table.begin_load(&self.options.load_id, principal, kind, memory.size()).await?;
         load.begin_after(after);
         if self.options.records_per_second > 0 {
             load.use_one_processor();
         }
         if self.checker.merged.is_some() {
             job.watch_purges().await?;
-            load.begin_merge();
-            self.merged_at_us = Some(load.first_write_us());
         }
         self.set_write_time(load.first_write_us());
         Ok(load)
@@ -349,15 +358,6 @@ impl Call {
     fn set_write_time(&mut self, first_write_us: i64) {
         if self.checker.group.uses_write_time {
             self.checker.now_us = first_write_us;
-        }
-    }
-
-    /// Refuses a merge that may have copied values which a revert has taken back. Call it after the job's decision,
-    /// because a revert that begins later then finds this job.
-    async fn check_merge_is_current(&self, job: &RunningJob) -> Result<(), Error> {
-        match self.merged_at_us {
-            Some(_) => Ok(job.check_none_ran(JobKind::Revert).await?),
-            None => Ok(()),
         }
     }
 

@@ -29,7 +29,7 @@ impl Context {
 }
 
 impl RunningJob {
-    /// Makes [`Self::check_none_ran`] also find the purges and other jobs that end from now on.
+    /// Makes [`Self::check_no_purge`] also find the purges that end from now on.
     pub(crate) async fn watch_purges(&self) -> Result<(), Error> {
         let ended = self.store.ended_ids().await?;
         self.ended_earlier.get_or_init(|| ended.into_iter().collect());
@@ -47,22 +47,19 @@ impl RunningJob {
     /// # Errors
     /// `Conflict` if a purge of the group runs, or has ended since [`Self::watch_purges`].
     pub(crate) async fn check_no_purge(&self) -> Result<(), Error> {
-        self.check_none_ran(JobKind::Purge).await
-    }
-
-    /// # Errors
-    /// `Conflict` if a job of the group and of this kind runs, or has ended since [`Self::watch_purges`].
-    pub(crate) async fn check_none_ran(&self, kind: JobKind) -> Result<(), Error> {
         // In this order, because a job's end is stored before its state is deleted.
         let mut ids: Vec<String> = self.store.running().await?.into_keys().collect();
         ids.extend(self.store.ended_ids().await?);
         ids.retain(|id| self.ended_earlier.get().is_none_or(|ended| !ended.contains(id)));
         for id in ids {
             if id != self.id
-                && self.store.job(&id).await?.is_some_and(|job| job.kind() == kind && self.uses(&job.feature_group))
+                && self
+                    .store
+                    .job(&id)
+                    .await?
+                    .is_some_and(|job| job.kind() == JobKind::Purge && self.uses(&job.feature_group))
             {
-                let kind = kind.word();
-                let message = format!("a {kind} of the group ran at the same time: repeat this job after job {id}");
+                let message = format!("a purge of the group ran at the same time: repeat this job after job {id}");
                 return Err(Error::new(ErrorKind::Conflict, message));
             }
         }

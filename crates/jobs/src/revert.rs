@@ -3,6 +3,7 @@
 //! It keeps no state. Each round reads the histories and the online versions of the affected records, and writes what they
 //! lack. The job ends with a round that finds nothing to write.
 
+mod patches;
 mod plan;
 mod round;
 
@@ -18,8 +19,8 @@ use granary_auth::{Action, Caller, Resource};
 use granary_ingest::LocalZone;
 use granary_ingest::columns::values_of;
 use granary_offline_store::{
-    EFFECTIVE_STAMP, EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, IS_ONLINE, LoadState, MERGED_STAMP, OPERATION,
-    OfflineTable, Operation, REVERTED_STAMP, SEQUENCE, WRITE_STAMP, ttl_of,
+    EFFECTIVE_STAMP, EVENT_NANOS, EVENT_TIME, EXPIRES_AT, FEATURES, IS_DELETED, IS_ONLINE, LoadState, MERGED_STAMP,
+    Named, OPERATION, OfflineTable, Operation, REVERTED_STAMP, SEQUENCE, WRITE_STAMP, ttl_of,
 };
 use granary_proto::internal::job_input::Request;
 use granary_proto::v1::job::Outcome;
@@ -62,9 +63,9 @@ impl Context {
         // What is written from now on is no part of it, however long it takes.
         let request =
             RevertRequest { written_until_us: request.written_until_us.min(self.runtime.now_micros()), ..request };
-        let RevertRequest { written_from_us, written_until_us, principal, apply, with_updates, .. } = request.clone();
+        let RevertRequest { written_from_us, written_until_us, principal, apply, .. } = request.clone();
         let details = json!({
-            "revert": [written_from_us, written_until_us], "by": principal, "with_updates": with_updates, "dry_run": !apply,
+            "revert": [written_from_us, written_until_us], "by": principal, "dry_run": !apply,
         });
         let (groups, stored) = (vec![Arc::clone(&group)], Request::Revert(request.clone()));
         let work = work(move |job| async move {
@@ -73,7 +74,6 @@ impl Context {
             match reverted {
                 Ok(reverted) => Ok(Outcome::Revert(RevertResponse {
                     applied: apply,
-                    with_updates,
                     written_from_us,
                     written_until_us,
                     principal,
@@ -256,6 +256,7 @@ fn events_of(group: &FeatureGroup, batch: &RecordBatch) -> Result<Vec<(String, E
     let mut columns: Vec<_> =
         values_of(group, &features, LocalZone::default())?.into_iter().map(|(_, values)| values.into_iter()).collect();
     let operations = cast(batch.column_by_name(OPERATION).expect("it was selected"), &DataType::Utf8)?;
+    let texts = cast(batch.column_by_name(FEATURES).expect("it was selected"), &DataType::Utf8)?;
     let event = |row: usize| {
         let mut values: Vec<Option<RawValue>> = columns.iter_mut().map(|column| column.next().flatten()).collect();
         let time = values[group.schema.index_of(group.event_time)].clone().ok_or_else(damaged)?;
@@ -266,7 +267,10 @@ fn events_of(group: &FeatureGroup, batch: &RecordBatch) -> Result<Vec<(String, E
         if operation == granary_offline_store::UNORDERED {
             return Err(granary_offline_store::Error::RowsUnordered.into());
         }
-        let event = event_of(batch, row, operation, values)?;
+        let named = texts.is_valid(row).then(|| Named::parse(group, texts.as_string::<i32>().value(row)));
+        let counts_from_write =
+            named.as_ref().is_some_and(|it| it.counts_from_write(group) && !group.is_key(group.event_time));
+        let event = Event { named, counts_from_write, ..event_of(batch, row, operation, values)? };
         // A double cannot hold the nanoseconds of an event time.
         let exact_time = || event.version.event_time.text(group.event_time_feature().kind).into();
         let time = if let RawValue::Text(_) = time { time } else { exact_time() };
@@ -305,6 +309,8 @@ fn event_of(
         is_selected: is_true(SELECTED),
         ttl_seconds: micros(EXPIRES_AT).map(|end| ttl_of(event_us, end)),
         merged_stamp: stamp(MERGED_STAMP),
+        named: None,
+        counts_from_write: false,
         values,
     })
 }

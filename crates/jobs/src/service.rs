@@ -63,6 +63,7 @@ impl JobService {
         runner.context.query.runtime().spawn_until_shutdown("skew", runner.context.query.monitor_skew());
         let usage = runner.context.query.keep_storing_usage(Arc::clone(runner.context.access.meters()));
         runner.context.query.runtime().spawn_until_shutdown("usage", usage);
+        runner.context.runtime.spawn_until_shutdown("horizons", Arc::clone(&runner.context).decide_horizons());
         runner
             .context
             .query

@@ -311,7 +311,7 @@ impl JobStore {
 
 /// Whether a job can be cancelled after it has begun its change. A repetition completes such a load.
 pub(crate) fn may_stop_late(request: &Request) -> bool {
-    matches!(request, Request::Load(options) if options.online)
+    matches!(request, Request::Load(options) if options.online())
 }
 
 fn without_records(mut job: Job, mentions: Option<&Mentions>) -> Job {

@@ -2,10 +2,9 @@
 
 pub(crate) mod bulk_admission;
 pub mod error;
-pub(crate) mod merge_updates;
 pub mod registry;
-mod retry_updates;
 pub mod staleness;
+mod v12;
 pub mod write_queue;
 
 use std::collections::HashMap;
@@ -15,7 +14,7 @@ use std::io::{self, Read, Write};
 use std::path::PathBuf;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -133,9 +132,6 @@ pub struct Replica {
     read_wait: Duration,
     entry_bytes_max: usize,
     dir: PathBuf,
-    /// The last term in which this replica has applied all that leaders of earlier terms committed
-    /// (`retry_updates.rs`).
-    current_in_term: AtomicU64,
     /// The tables that a compactor reported when it last read the change log here, and when that was.
     failing_tables: Mutex<Option<(Instant, Vec<String>)>>,
     /// By feature group: up to which event a compactor has flushed the table for a waiting reader.
@@ -180,7 +176,6 @@ impl Replica {
             read_wait: settings.read_wait,
             entry_bytes_max: settings.entry_bytes_max,
             dir,
-            current_in_term: AtomicU64::new(0),
             failing_tables: Mutex::default(),
             flushed: Mutex::default(),
             caught_up: AtomicBool::new(false),
@@ -262,19 +257,12 @@ impl Replica {
     /// As [`WriteQueue::submit`].
     pub async fn write(&self, writes: Vec<internal::Write>) -> Result<AppliedWrites, ReplicaError> {
         self.check_running()?;
-        if !writes.iter().any(merge_updates::is_update) {
-            return self.queue.submit(writes).await;
-        }
-        // Boxed, because the future is large.
-        Box::pin(self.write_with_updates(writes, false)).await
+        self.queue.submit(writes).await
     }
 
-    /// Like [`Self::write`], for puts and deletes that yield to other writes.
+    /// Like [`Self::write`], for writes that yield to other writes.
     pub(crate) async fn write_bulk(&self, writes: Vec<internal::Write>) -> Result<AppliedWrites, ReplicaError> {
         self.check_running()?;
-        if writes.iter().any(merge_updates::is_update) {
-            return Box::pin(self.write_with_updates(writes, true)).await;
-        }
         self.queue.submit_bulk(writes).await
     }
 
@@ -414,10 +402,6 @@ impl Replica {
 
     pub(crate) fn queue(&self) -> &WriteQueue {
         &self.queue
-    }
-
-    pub(crate) fn current_in_term(&self) -> &AtomicU64 {
-        &self.current_in_term
     }
 
     /// The most bytes of writes in one entry.

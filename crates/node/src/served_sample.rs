@@ -9,9 +9,7 @@ use bytes::Bytes;
 use granary_proto::internal::row_result::Status as RowStatus;
 use granary_proto::internal::served_sample_server::ServedSample;
 use granary_proto::internal::{ReadServedSampleRequest, ReadServedSampleResponse, RecordKey, RowResult, ServedRecord};
-use granary_row::RowView;
-use granary_types::EventTime;
-use granary_types::ttl::is_fresh;
+use granary_row::PatchedRow;
 use parking_lot::Mutex;
 use tonic::{Request, Response, Status};
 
@@ -73,17 +71,20 @@ impl ServedRecords {
         if !matches!(found.status(), RowStatus::Found | RowStatus::NotFound) {
             return;
         }
-        let is_expired = found.expired || (found.status() == RowStatus::Found && !is_served(key, found, read_at_us));
-        let row: &[u8] = if is_expired { &[] } else { &found.row };
-        // Copies, because both are parts of larger buffers.
-        let (record, row) = (Bytes::copy_from_slice(&key.record), Bytes::copy_from_slice(row));
+        let Ok((put_time, patches)) = found.events() else { return };
+        let (values, is_found) =
+            (PatchedRow { put_time, patches: &patches, row: &found.row }, found.status() == RowStatus::Found);
+        // What the router passes on, as far as this node's clock can tell.
+        let look_back_seconds = Some(key.look_back_seconds).filter(|seconds| *seconds > 0);
+        let Ok(row) = values.served(look_back_seconds, i128::from(read_at_us) * 1_000, |_| false) else { return };
         let served = ServedRecord {
-            record,
-            row,
-            event_seconds: found.event_seconds,
+            // Copies, because both are parts of larger buffers.
+            record: Bytes::copy_from_slice(&key.record),
+            row: Bytes::copy_from_slice(row.as_deref().unwrap_or_default()),
+            event_seconds: values.event_time().seconds(),
             read_at_us,
             reader: key.reader,
-            is_expired,
+            is_expired: found.expired || is_found && row.is_none(),
         };
         let (mut groups, id) = (self.groups.lock(), (key.feature_group, key.reader));
         groups.bytes += bytes_of(&served);
@@ -139,14 +140,6 @@ impl Groups {
             records.shrink_to_fit();
         }
     }
-}
-
-/// Whether the router passes a row on, as far as this node's clock can tell.
-fn is_served(key: &RecordKey, found: &RowResult, read_at_us: i64) -> bool {
-    let Ok(time) = EventTime::from_parts(found.event_seconds, found.event_nanos) else { return false };
-    let limits =
-        RowView::ttl_seconds_of(&found.row).into_iter().chain(Some(key.look_back_seconds).filter(|it| *it > 0));
-    is_fresh(time, None, limits.min(), i128::from(read_at_us) * 1_000)
 }
 
 fn bytes_of(served: &ServedRecord) -> usize {

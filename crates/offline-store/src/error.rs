@@ -337,9 +337,6 @@ pub enum Error {
         /// The name of the feature group.
         group: String,
     },
-    /// External files wait, because the cluster could not be told of their rows.
-    #[error("announce the rows of external files")]
-    NotAnnounced(#[source] granary_types::Error),
     /// A blocking task panicked or was cancelled.
     #[error("blocking task ended early")]
     TaskDied,
@@ -377,7 +374,7 @@ impl Error {
             _ if self.damaged_path().is_some() => ErrorKind::Corrupt,
             Self::Location { .. } | Self::NoConditionalPut { .. } | Self::NoOfflineStore { .. } => ErrorKind::Invalid,
             Self::CorruptRow { .. } | Self::OffsetRetreated { .. } | Self::FileMissing { .. } => ErrorKind::Corrupt,
-            Self::LogReplaced { .. } | Self::Unreachable { .. } | Self::NotAnnounced(_) => ErrorKind::Unavailable,
+            Self::LogReplaced { .. } | Self::Unreachable { .. } => ErrorKind::Unavailable,
             Self::NewerSchema { .. } | Self::ObjectStore(_) | Self::Table(_) | Self::Busy { .. } | Self::Io(_) => {
                 ErrorKind::Unavailable
             }

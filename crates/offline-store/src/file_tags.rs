@@ -35,6 +35,7 @@ const E_TAG_CRC32: &str = "granary.eTagCrc32";
 /// The parts of [`Markers`]. The first is 0 or 1, and is missing if the markers are not known.
 const HAS_EXPIRIES: &str = "granary.hasExpiries";
 const HAS_RESTORES: &str = "granary.hasRestores";
+const HAS_PATCHES: &str = "granary.hasPatches";
 const HAS_UNORDERED: &str = "granary.hasUnordered";
 const FIRST_REVERTED_STAMP: &str = "granary.firstRevertedStamp";
 const LAST_REVERTED_STAMP: &str = "granary.lastRevertedStamp";
@@ -75,6 +76,7 @@ impl FileTags {
             (TTL_SECONDS, self.ttl_seconds),
             (HAS_EXPIRIES, has_expiries),
             (HAS_RESTORES, has_restores),
+            (HAS_PATCHES, self.markers.and_then(|markers| markers.has_patches.then_some(1))),
             (HAS_UNORDERED, has_unordered),
         ];
         let tags = tags.into_iter().chain(numbers).chain(checksums);
@@ -91,6 +93,7 @@ impl FileTags {
             markers: number(HAS_EXPIRIES).map(|flag| Markers {
                 has_expiries: flag > 0,
                 has_restores,
+                has_patches: number(HAS_PATCHES).is_some(),
                 has_unordered,
                 reverted_stamps,
             }),

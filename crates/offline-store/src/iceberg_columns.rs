@@ -99,9 +99,10 @@ pub(crate) fn schema_with_field_ids(group: &FeatureGroup) -> SchemaRef {
     Arc::new(Schema::new(fields.collect::<Vec<_>>()))
 }
 
-/// The id of the schema with the group's columns. A schema is only replaced by one with a higher id.
+/// The id of the schema with the group's columns. A schema is only replaced by one with a higher id. Tables of the first
+/// release have the version of the features as their id, and one column less.
 pub(crate) fn schema_id(group: &FeatureGroup) -> u32 {
-    group.schema.version.0
+    group.schema.version.0 + 1
 }
 
 /// The columns as an Iceberg schema.

@@ -108,19 +108,6 @@ impl OfflineTable {
         &'a mut self,
         rejected: &'a mut RejectedFiles,
     ) -> BoxFuture<'a, Result<ImportSummary, Error>> {
-        self.announce_and_import(rejected, |_| Box::pin(std::future::ready(Ok(()))))
-    }
-
-    /// As [`Self::import_external_files`]. Before it commits new rows, it calls `announce` with their newest event time, in
-    /// microseconds since the Unix epoch.
-    ///
-    /// # Errors
-    /// Also [`Error::NotAnnounced`].
-    pub fn announce_and_import<'a>(
-        &'a mut self,
-        rejected: &'a mut RejectedFiles,
-        announce: impl FnOnce(i64) -> BoxFuture<'a, Result<(), granary_types::Error>> + Send + 'a,
-    ) -> BoxFuture<'a, Result<ImportSummary, Error>> {
         Box::pin(async move {
             self.refresh().await?;
             let features = self.group.schema.ordinal_count();
@@ -141,9 +128,6 @@ impl OfflineTable {
             let (files, refused) = self.check_candidates(&mut scan).await?;
             self.remember_refusals(&refused).await?;
             self.delete_fenced_orphans(&scan.orphans).await?;
-            if let Some(newest_event) = files.iter().filter_map(|file| file.newest_event).max() {
-                announce(newest_event.micros()).await.map_err(Error::NotAnnounced)?;
-            }
             self.commit_imports(&files, rejected.scanned_version).await?;
             self.commit_removals(&scan.outdated).await?;
             if let Err(error) = self.remember_imports(&files, &outdated).await {
@@ -295,7 +279,10 @@ impl OfflineTable {
         let (store, group) = (self.delta.object_store(), self.group.clone());
         let times = TimeLimits {
             now_us: i64::try_from(self.now_ms().saturating_mul(1_000)).unwrap_or(i64::MAX),
-            event_time_ahead_max: self.warehouse.settings().event_time_ahead_max,
+            event_time_ahead_max: granary_types::horizon::ahead_max(
+                &self.group.tags,
+                self.warehouse.settings().event_time_ahead_max,
+            ),
         };
         let checks = std::mem::take(&mut scan.candidates).into_iter().map(|meta| {
             let (store, group) = (store.clone(), group.clone());

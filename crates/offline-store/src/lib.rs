@@ -46,6 +46,7 @@ mod log_names;
 mod markers;
 mod mentions;
 mod missing_statistics;
+mod named_features;
 mod optimize;
 mod parquet_file;
 mod parquet_reader;
@@ -75,20 +76,21 @@ pub use import::{
     ImportReport, ImportSummary, ImportedContent, ImportedFile, OutsideFile, RejectedFiles, is_data_file,
 };
 pub use layout::is_granary_file_name;
-pub use load::history::{LoadHistory, LoadStage, LoadState, LoadedFile, PastLoad, merge_stamp};
+pub use load::history::{LoadHistory, LoadStage, LoadState, LoadedFile, PastLoad};
 pub use load::runs::{PastRun, RunLog, Unpublished};
-pub use load::{Load, LoadOutcome, LoadRecord, LoadRows, MergedFrom};
+pub use load::{Load, LoadOutcome, LoadRecord, LoadRows};
 pub use markers::Markers;
 pub use mentions::Mentions;
+pub use named_features::Named;
 pub use optimize::{OptimizePlan, OptimizeScope, OptimizeSummary};
 pub use parquet_file::{WrittenFile, is_written_by_granary};
 pub use profiling::{DataFile, TableState};
 pub use record_batch::{OfflineRow, Operation, UNORDERED, record_batch};
 pub use retention::RemovedHistory;
 pub use schema::{
-    API_INVOCATION_TIME, EFFECTIVE_STAMP, EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, IS_ONLINE, MERGED_STAMP,
-    NO_ROW_STOOD, NOT_SERVED, OPERATION, PRINCIPAL, REVERTED_STAMP, SEQUENCE, STREAM, WRITE_ID, WRITE_STAMP,
-    WRITE_TIME, arrow_schema, feature_type,
+    API_INVOCATION_TIME, EFFECTIVE_STAMP, EVENT_NANOS, EVENT_TIME, EXPIRES_AT, FEATURES, IS_DELETED, IS_ONLINE,
+    MERGED_STAMP, NO_ROW_STOOD, NOT_SERVED, OPERATION, PRINCIPAL, REVERTED_STAMP, SEQUENCE, STREAM, WRITE_ID,
+    WRITE_STAMP, WRITE_TIME, arrow_schema, feature_type,
 };
 pub use settings::{Options, Settings};
 pub use table::OfflineTable;

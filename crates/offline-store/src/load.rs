@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use arrow::array::{
     Array, ArrayRef, AsArray, BooleanArray, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray,
-    UInt64Array, new_null_array,
+    new_null_array,
 };
 use arrow::datatypes::{DataType, Float64Type, Int64Type, Schema, SchemaRef};
 use deltalake_core::kernel::Action;
@@ -24,12 +24,13 @@ use self::runs::{RunLog, Unpublished};
 use crate::file_writer::FileWriter;
 use crate::parquet_file::BATCH_ROWS;
 use crate::schema::{
-    EFFECTIVE_STAMP, IS_DELETED, IS_ONLINE, OPERATION, PRINCIPAL, REVERTED_STAMP, SEQUENCE, STREAM, WRITE_ID,
+    EFFECTIVE_STAMP, FEATURES, IS_DELETED, IS_ONLINE, MERGED_STAMP, OPERATION, PRINCIPAL, REVERTED_STAMP, SEQUENCE,
+    STREAM, WRITE_ID,
 };
 use crate::sorted_file::Constants;
-use crate::table_file::{event_time_columns, expiry_column, expiry_micros};
+use crate::table_file::{event_time_columns, expiry_column};
 use crate::vacuum::ORPHAN_AGE_MIN;
-use crate::{Error, OfflineTable};
+use crate::{Error, Named, OfflineTable};
 
 /// The longest wait for the clock to pass the write times of a load. If the table is further ahead,
 /// a clock is wrong, and waiting does not help.
@@ -68,17 +69,6 @@ pub struct LoadRows {
     pub features: Vec<ArrayRef>,
     /// One for each row.
     pub event_times: Vec<EventTime>,
-    /// Set in a merge.
-    pub merged: Option<MergedFrom>,
-}
-
-/// What each row of a merge has from the row that stood at its event time, besides values.
-#[derive(Debug, Clone)]
-pub struct MergedFrom {
-    /// The write stamp of that row; [`NO_ROW_STOOD`](crate::NO_ROW_STOOD) if there was none.
-    pub stamps: Int64Array,
-    /// The time to live from the new row's event time on; null if the new row never expires.
-    pub ttl_seconds: UInt64Array,
 }
 
 /// What the load history shall say about a load.
@@ -105,7 +95,8 @@ pub enum LoadOutcome {
 
 impl OfflineTable {
     /// Begins a load that needs about `memory_bytes`. Its rows win over those in the table that have the same event time,
-    /// and get the time to live of the group. `is_online` says whether the rows are meant for the online store too.
+    /// and get the time to live of the group. `is_online` says whether the rows are meant for the online store too. With
+    /// `patch`, the rows are patches.
     ///
     /// # Errors
     /// [`Error::Table`], [`Error::ObjectStore`].
@@ -113,7 +104,7 @@ impl OfflineTable {
         &'a self,
         id: &'a str,
         principal: Option<Arc<str>>,
-        is_online: bool,
+        (is_online, patch): (bool, Option<&'a Named>),
         memory_bytes: usize,
     ) -> BoxFuture<'a, Result<Load, Error>> {
         Box::pin(async move {
@@ -123,7 +114,7 @@ impl OfflineTable {
             let first = table.latest_stamp().await?.next(WriteStamp(runtime.now_nanos()));
             let (began_at_ms, last_erasure, schema) =
                 (runtime.now_millis(), table.last_erasure().await?, table.schema());
-            let columns = constant_columns(id, principal.as_deref(), is_online)?;
+            let columns = constant_columns(id, principal.as_deref(), is_online, patch.map(|it| it.text(&table.group)))?;
             let varying = schema.fields().iter().filter(|field| columns.column_by_name(field.name()).is_none());
             let varying = Arc::new(Schema::new(varying.cloned().collect::<Vec<_>>()));
             let writer = FileWriter::for_load(&table, memory_bytes, Constants { schema, columns });
@@ -139,7 +130,7 @@ impl OfflineTable {
                 began_at_ms,
                 last_erasure,
                 last_load,
-                is_merge: false,
+                is_merge: patch.is_some(),
                 runs,
                 call: runtime.random_id() as u64,
                 table,
@@ -216,11 +207,6 @@ impl Load {
         &mut self.runs
     }
 
-    /// Makes this load a merge, whose rows copy values from the history. Call it before the first row.
-    pub fn begin_merge(&mut self) {
-        self.is_merge = true;
-    }
-
     /// Gives all rows later stamps than `stamp`. Call it before the first row.
     pub fn begin_after(&mut self, stamp: WriteStamp) {
         self.first_write_us = self.first_write_us.max(stamp.micros() + 1);
@@ -230,11 +216,6 @@ impl Load {
     /// The write time of the first row, in microseconds since the Unix epoch.
     pub fn first_write_us(&self) -> i64 {
         self.first_write_us
-    }
-
-    /// The newest event time of the rows so far, in microseconds since the Unix epoch.
-    pub fn newest_event_us(&self) -> Option<i64> {
-        self.newest_event_us
     }
 
     /// Adds rows, and returns their write stamps.
@@ -257,42 +238,25 @@ impl Load {
     }
 
     fn with_provenance(&mut self, rows: &LoadRows) -> Result<(RecordBatch, Int64Array), Error> {
-        let LoadRows { features, event_times, merged } = rows;
+        let LoadRows { features, event_times } = rows;
         let write_times = self
             .write_times(&features[self.table.group.schema.index_of(self.table.group.record_identifier)], event_times);
         let stamps: Int64Array = write_times.unary(|micros| micros * 1_000);
         let write_times: ArrayRef = Arc::new(write_times.with_timezone("UTC"));
         let [micros, nanos] = event_time_columns(&event_times.iter().copied().map(Some).collect::<Vec<_>>());
-        let (expiries, merged_stamps): (ArrayRef, _) = match merged {
-            None => (expiry_column(&micros, self.table.group.ttl_seconds()), Int64Array::new_null(event_times.len())),
-            Some(MergedFrom { stamps, ttl_seconds }) => {
-                let expiry = |(time, ttl): (&EventTime, Option<u64>)| Some(expiry_micros(time.micros(), ttl?));
-                let expiries: TimestampMicrosecondArray = event_times.iter().zip(ttl_seconds).map(expiry).collect();
-                (Arc::new(expiries.with_timezone("UTC")), stamps.clone())
-            }
-        };
-        let provenance: [ArrayRef; 7] = [
-            Arc::clone(&write_times),
-            write_times,
-            micros,
-            nanos,
-            Arc::new(stamps.clone()),
-            expiries,
-            Arc::new(merged_stamps),
-        ];
+        let expiries = expiry_column(&micros, self.table.group.ttl_seconds());
+        let provenance = [Arc::clone(&write_times), write_times, micros, nanos, Arc::new(stamps.clone()), expiries];
         let columns = features.iter().cloned().chain(provenance).collect();
         Ok((RecordBatch::try_new(Arc::clone(&self.varying), columns)?, stamps))
     }
 
     /// Gives a row a later write time than all earlier rows of its record and event time, so that `write_time` orders
-    /// them in SQL. Other rows share their write times: a microsecond for each row would run ahead of the clock. In a
-    /// merge all rows of a record differ, because a revert may take back some of them, and names these by their stamps.
+    /// them in SQL. Other rows share their write times: a microsecond for each row would run ahead of the clock.
     fn write_times(&mut self, identifiers: &dyn Array, event_times: &[EventTime]) -> TimestampMicrosecondArray {
         // A collision of hashes only makes a write time later than necessary.
         let (first, hasher) = (self.next_write_us, ahash::RandomState::new());
         let mut counts: HashMap<u64, i64, _> = HashMap::with_capacity_and_hasher(event_times.len(), hasher.clone());
         let write_times = event_times.iter().enumerate().map(|(row, time)| {
-            let time = (!self.is_merge).then_some(time);
             let hash = match identifiers.data_type() {
                 DataType::Int64 => hasher.hash_one((time, identifiers.as_primitive::<Int64Type>().value(row))),
                 // Adding zero turns -0 into 0.
@@ -348,7 +312,7 @@ impl Load {
                     self.abort().await;
                     return Ok(LoadOutcome::Overtaken);
                 }
-                if let Some(reason) = self.why_outdated(&history).await? {
+                if let Some(reason) = self.why_outdated().await? {
                     self.abort().await;
                     return Err(Error::LoadOutdated { reason });
                 }
@@ -406,13 +370,10 @@ impl Load {
         })
     }
 
-    /// Why files of this load may have been deleted, or why a merge would hide the values of another load.
-    async fn why_outdated(&self, history: &LoadHistory) -> Result<Option<&'static str>, Error> {
+    /// Why files of this load may have been deleted.
+    async fn why_outdated(&self) -> Result<Option<&'static str>, Error> {
         if self.table.check_knows_drops().is_err() {
             return Ok(Some("a feature was dropped meanwhile"));
-        }
-        if history.after(self.last_load).iter().any(|other| other.is_merge || self.is_merge) {
-            return Ok(Some("another load of the group was committed meanwhile, and one of the two is a merge"));
         }
         if self.table.last_erasure().await? != self.last_erasure {
             return Ok(Some("a record was erased from the table meanwhile"));
@@ -426,7 +387,12 @@ fn stream_of(id: &str) -> String {
     format!("load-{id}")
 }
 
-fn constant_columns(id: &str, principal: Option<&str>, is_online: bool) -> Result<RecordBatch, Error> {
+fn constant_columns(
+    id: &str,
+    principal: Option<&str>,
+    is_online: bool,
+    features: Option<String>,
+) -> Result<RecordBatch, Error> {
     let text =
         |text: Option<&str>| -> ArrayRef { Arc::new(std::iter::repeat_n(text, BATCH_ROWS).collect::<StringArray>()) };
     Ok(RecordBatch::try_from_iter([
@@ -438,6 +404,8 @@ fn constant_columns(id: &str, principal: Option<&str>, is_online: bool) -> Resul
         (PRINCIPAL, text(principal)),
         (REVERTED_STAMP, new_null_array(&DataType::Int64, BATCH_ROWS)),
         (EFFECTIVE_STAMP, new_null_array(&DataType::Int64, BATCH_ROWS)),
+        (MERGED_STAMP, new_null_array(&DataType::Int64, BATCH_ROWS)),
+        (FEATURES, text(features.as_deref())),
         (IS_ONLINE, Arc::new(BooleanArray::from(vec![is_online; BATCH_ROWS]))),
     ])?)
 }

@@ -1,4 +1,4 @@
-//! Which markers of expiries, reverts and restores a file has. A tag of each file says so, and SQL needs no extra work for a table
+//! Which markers of expiries, reverts and restores a file has, and whether it has patches. A tag of each file says so, and SQL needs no extra work for a table
 //! without markers.
 
 use arrow::array::{Array, AsArray, RecordBatch};
@@ -13,8 +13,8 @@ use parquet::arrow::arrow_reader::ArrowReaderMetadata;
 use parquet::errors::ParquetError;
 
 use crate::parquet_reader::read_columns;
-use crate::record_batch::{Operation, UNORDERED};
-use crate::schema::{OPERATION, REVERTED_STAMP};
+use crate::record_batch::{OfflineRow, Operation, UNORDERED};
+use crate::schema::{FEATURES, OPERATION, REVERTED_STAMP};
 
 /// A summary of the markers among some rows.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -23,6 +23,8 @@ pub struct Markers {
     pub has_expiries: bool,
     /// Whether a row is the marker of a restore.
     pub has_restores: bool,
+    /// Whether a row is a patch or an update.
+    pub has_patches: bool,
     /// Whether a row has the operation [`UNORDERED`]. Only known once the file was read.
     pub has_unordered: bool,
     /// The first and the last stamp that markers of reverts name.
@@ -34,15 +36,20 @@ impl Markers {
     pub(crate) const ANY: Self = Self {
         has_expiries: true,
         has_restores: true,
+        has_patches: true,
         has_unordered: false,
         reverted_stamps: Some((WriteStamp(0), WriteStamp(i64::MAX.cast_unsigned()))),
     };
 
     /// The summary of one row.
-    pub(crate) fn of_operation(operation: Operation) -> Self {
+    pub(crate) fn of_row(row: &OfflineRow) -> Self {
+        Self { has_patches: row.named.is_some(), ..Self::of_operation(row.operation) }
+    }
+
+    fn of_operation(operation: Operation) -> Self {
         let reverted_stamps = operation.reverted_stamp().map(|stamp| (stamp, stamp));
         let has_restores = Operation::RESTORES.contains(&operation);
-        Self { has_expiries: operation == Operation::Expire, has_restores, has_unordered: false, reverted_stamps }
+        Self { has_expiries: operation == Operation::Expire, has_restores, reverted_stamps, ..Self::default() }
     }
 
     /// The summary of a batch, which may lack the columns of provenance.
@@ -53,13 +60,14 @@ impl Markers {
         let has_expiries = names().any(|name| name == Operation::Expire.as_str());
         let has_restores = names().any(Operation::names_restore);
         let has_unordered = names().any(|name| name == UNORDERED);
+        let has_patches = batch.column_by_name(FEATURES).is_some_and(|it| it.logical_null_count() < it.len());
         let stamps = column(REVERTED_STAMP, DataType::Int64)?.filter(|stamps| stamps.null_count() < stamps.len());
         let stamps = stamps.iter().flat_map(|stamps| stamps.as_primitive::<Int64Type>().iter().flatten());
         let reverts =
             stamps.map(|stamp| Operation::Revert { stamp: WriteStamp(stamp.cast_unsigned()), is_deleted: true });
         Ok(reverts
             .map(Self::of_operation)
-            .fold(Self { has_expiries, has_restores, has_unordered, reverted_stamps: None }, Self::merge))
+            .fold(Self { has_expiries, has_restores, has_patches, has_unordered, reverted_stamps: None }, Self::merge))
     }
 
     /// The summary of a file, into which another Delta writer may have copied Granary's markers.
@@ -68,7 +76,8 @@ impl Markers {
         meta: &ObjectMeta,
         footer: ArrowReaderMetadata,
     ) -> Result<Self, ParquetError> {
-        let mut batches = read_columns(store, meta, footer, |name| [OPERATION, REVERTED_STAMP].contains(&name))?;
+        let mut batches =
+            read_columns(store, meta, footer, |name| [FEATURES, OPERATION, REVERTED_STAMP].contains(&name))?;
         let mut markers = Self::default();
         while let Some(batch) = batches.try_next().await? {
             markers = markers.merge(Self::of_batch(&batch)?);
@@ -82,6 +91,7 @@ impl Markers {
         Self {
             has_expiries: self.has_expiries || other.has_expiries,
             has_restores: self.has_restores || other.has_restores,
+            has_patches: self.has_patches || other.has_patches,
             has_unordered: self.has_unordered || other.has_unordered,
             reverted_stamps: ranges.reduce(|one, other| (one.0.min(other.0), one.1.max(other.1))),
         }

@@ -123,7 +123,7 @@ pub(crate) async fn write(
         .map(|(directory, indexes)| async move {
             let (earliest, latest) = event_times(rows, &indexes);
             let latest_stamp = indexes.iter().map(|index| rows[*index].stamp).max().expect("a file has rows");
-            let markers = indexes.iter().map(|index| Markers::of_operation(rows[*index].operation));
+            let markers = indexes.iter().map(|index| Markers::of_row(&rows[*index]));
             let (markers, count) = (markers.fold(Markers::default(), Markers::merge), indexes.len());
             let random = runtime.random_id();
             let path = file_path(group, &directory, &file_name(latest, random), random);

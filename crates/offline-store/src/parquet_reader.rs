@@ -73,9 +73,7 @@ pub(crate) async fn open_committed(
     // A store with a prefix returns the whole path, but expects the path below the prefix.
     let meta = ObjectMeta { location: path.clone(), ..found };
     match read_footer(store, &meta).await {
-        Ok(footer) => Ok(ArrowReaderMetadata::try_new(Arc::new(footer), ArrowReaderOptions::new())
-            .ok()
-            .map(|footer| (meta, footer))),
+        Ok(footer) => Ok(granary_ingest::with_arrow_schema(Arc::new(footer)).ok().map(|footer| (meta, footer))),
         Err(ReadError::Store(error)) => Err(error),
         Err(ReadError::Invalid(_) | ReadError::Changed) => Ok(None),
     }

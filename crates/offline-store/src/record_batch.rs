@@ -13,15 +13,14 @@ use arrow::datatypes::DataType;
 use arrow::error::ArrowError;
 use bytes::Bytes;
 use granary_ingest::columns::to_array;
-use granary_proto::convert::write_from_wire;
-use granary_proto::internal::ChangeEvent;
+use granary_proto::convert::{ordinals_from_wire, u128_from_wire};
+use granary_proto::internal::{ChangeEvent, WriteKind};
 use granary_row::{RowView, TypedIndex, ValueRef, columns};
 use granary_types::ttl::expires_at;
-use granary_types::{
-    ApiError, EventTime, Feature, FeatureGroup, FeatureOrdinal, StreamId, WriteId, WriteKind, WriteStamp,
-};
+use granary_types::{ApiError, EventTime, Feature, FeatureGroup, FeatureOrdinal, StreamId, WriteId, WriteStamp};
 
 use crate::Error;
+use crate::named_features::Named;
 use crate::schema::{arrow_schema, feature_type};
 
 /// The `granary_operation` of imported rows of one record and event time whose order another program's `UPDATE` has made unknown.
@@ -34,7 +33,7 @@ const CHUNK_ROWS: usize = 256;
 /// The effect of an event on its record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
-    /// The record was replaced.
+    /// The record was replaced or patched.
     Put,
     /// The record was hidden.
     Delete,
@@ -62,7 +61,7 @@ impl Operation {
     pub const RESTORES: [Self; 3] = [Self::RestorePut, Self::RestoreDelete, Self::RestoreReset];
 
     /// The marker of a revert's write to the online store.
-    pub fn restore(kind: WriteKind) -> Self {
+    fn restore(kind: WriteKind) -> Self {
         match kind {
             WriteKind::SoftDelete => Self::RestoreDelete,
             WriteKind::HardDelete => Self::RestoreReset,
@@ -76,14 +75,13 @@ impl Operation {
     }
 
     /// The operation of an event in a change log.
-    pub fn of(kind: WriteKind, reverted_stamp: Option<WriteStamp>) -> Self {
+    fn of(kind: WriteKind, reverted_stamp: Option<WriteStamp>) -> Self {
         match (kind, reverted_stamp) {
             (_, Some(stamp)) => Self::Revert { stamp, is_deleted: kind != WriteKind::Put },
-            // An update's event is a put of the merged row.
-            (WriteKind::Put | WriteKind::Update { .. }, None) => Self::Put,
+            (WriteKind::Put | WriteKind::Update | WriteKind::Patch, None) => Self::Put,
             (WriteKind::SoftDelete, None) => Self::Delete,
             (WriteKind::HardDelete, None) => Self::Reset,
-            (WriteKind::Expiry { .. }, None) => Self::Expire,
+            (WriteKind::Expiry, None) => Self::Expire,
         }
     }
 
@@ -129,6 +127,8 @@ pub struct OfflineRow {
     pub operation: Operation,
     /// For an update, the stamp of the version from which it has its other values.
     pub merged_stamp: Option<WriteStamp>,
+    /// Set for a patch and an update.
+    pub named: Option<Box<Named>>,
     /// Whether the write was meant for the online store too.
     pub is_online: bool,
     /// When the event has had its effect on what is served, if not at `stamp`.
@@ -150,24 +150,28 @@ impl OfflineRow {
         let write = event.write.ok_or_else(|| ApiError::invalid("it holds no write"))?;
         let (reverted_stamp, merged_stamp) = (write.reverted_stamp.map(WriteStamp), write.merged_stamp.map(WriteStamp));
         let restored_stamp = write.revert.map(|revert| revert.origin);
-        let write = write_from_wire(write)?;
+        let kind =
+            WriteKind::try_from(write.kind).map_err(|_| ApiError::invalid("its kind is from a newer version"))?;
+        let (features, is_update) = (ordinals_from_wire(&write.features)?, kind != WriteKind::Patch);
+        let principal = str::from_utf8(&write.principal).map_err(|_| ApiError::invalid("principal is not UTF-8"))?;
         Ok(Self {
             stream,
             sequence: event.sequence,
             stamp: WriteStamp(restored_stamp.unwrap_or(event.stamp)),
             invoked_at_us: write.invoked_at_us,
-            event_time: write.event_time,
+            event_time: EventTime::from_parts(write.event_seconds, write.event_nanos)?,
             operation: if restored_stamp.is_some() {
-                Operation::restore(write.kind)
+                Operation::restore(kind)
             } else {
-                Operation::of(write.kind, reverted_stamp)
+                Operation::of(kind, reverted_stamp)
             },
             merged_stamp,
-            is_online: write.targets.online,
+            named: (!features.is_empty()).then(|| Box::new(Named { features, is_update })),
+            is_online: write.online,
             effective_stamp: restored_stamp.and(Some(WriteStamp(event.stamp))),
-            write_id: write.id,
+            write_id: WriteId(u128_from_wire("write id", &write.id)?),
+            principal: (!principal.is_empty()).then(|| principal.into()),
             row: write.row,
-            principal: write.principal,
         })
     }
 
@@ -238,7 +242,7 @@ pub fn record_batch(group: &FeatureGroup, rows: &[&OfflineRow]) -> Result<Record
     for chunk in rows.chunks(CHUNK_ROWS) {
         let views = chunk.iter().map(|row| row.open(group)).collect::<Result<Vec<_>, _>>()?;
         append_rows(group, chunk, &views, &mut features)?;
-        chunk.iter().zip(&views).for_each(|(row, view)| provenance.append(row, view.ttl_seconds()));
+        chunk.iter().zip(&views).for_each(|(row, view)| provenance.append(group, row, view.ttl_seconds()));
     }
     let columns = features.into_iter().map(Column::finish).chain(provenance.finish().map(Ok));
     Ok(RecordBatch::try_new(schema, columns.collect::<Result<_, _>>()?)?)
@@ -418,12 +422,13 @@ struct Provenance {
     merged_stamp: Int64Builder,
     is_online: BooleanBuilder,
     effective_stamp: Int64Builder,
+    features: StringBuilder,
     /// The streams as text. There are few of them.
     streams: HashMap<StreamId, String>,
 }
 
 impl Provenance {
-    fn append(&mut self, row: &OfflineRow, ttl_seconds: Option<u64>) {
+    fn append(&mut self, group: &FeatureGroup, row: &OfflineRow, ttl_seconds: Option<u64>) {
         let below_micros = row.event_time.subsec_nanos() % 1_000;
         self.write_time.append_value(row.stamp.micros());
         self.is_deleted.append_value(row.operation.is_deleted());
@@ -442,9 +447,10 @@ impl Provenance {
         self.merged_stamp.append_option(row.merged_stamp.map(|stamp| stamp.0.cast_signed()));
         self.is_online.append_value(row.is_online);
         self.effective_stamp.append_option(row.effective_stamp.map(|stamp| stamp.0.cast_signed()));
+        self.features.append_option(row.named.as_ref().map(|named| named.text(group)));
     }
 
-    fn finish(mut self) -> [ArrayRef; 16] {
+    fn finish(mut self) -> [ArrayRef; 17] {
         let timestamps = |column: TimestampMicrosecondBuilder| column.with_timezone("UTC").finish();
         let write_time: ArrayRef = Arc::new(timestamps(self.write_time));
         [
@@ -464,6 +470,7 @@ impl Provenance {
             Arc::new(self.merged_stamp.finish()),
             Arc::new(self.is_online.finish()),
             Arc::new(self.effective_stamp.finish()),
+            Arc::new(self.features.finish()),
         ]
     }
 }

@@ -36,15 +36,16 @@ pub const PRINCIPAL: &str = "granary_principal";
 pub const EXPIRES_AT: &str = "granary_expires_at";
 /// In the marker of a revert: the write stamp of the record's events that it takes back.
 pub const REVERTED_STAMP: &str = "granary_reverted_stamp";
-/// In the row of an update or a merge: the write stamp of the version from which it has its other values.
+/// In a row that has copied values as its own: the write stamp of the newest event from which it has its other values.
 pub const MERGED_STAMP: &str = "granary_merged_stamp";
-/// The [`MERGED_STAMP`] of a merged row, or of a put that keeps features, whose record did not exist at its event time,
-/// was deleted or had expired.
+/// The [`MERGED_STAMP`] of such a row whose record did not exist. Only the first release has written it.
 pub const NO_ROW_STOOD: i64 = 0;
 /// Whether the write was meant for the online store too.
 pub const IS_ONLINE: &str = "granary_is_online";
 /// The stamp from which the row has had its effect on what is served, if that is not its write stamp.
 pub const EFFECTIVE_STAMP: &str = "granary_effective_stamp";
+/// In the row of a patch or an update: the features that it names, as [`Named`](crate::Named) reads them.
+pub const FEATURES: &str = "granary_features";
 /// The [`EFFECTIVE_STAMP`] that a join gives to a loaded row which has not reached the online store.
 pub const NOT_SERVED: i64 = i64::MAX;
 
@@ -74,6 +75,7 @@ pub fn arrow_schema(group: &FeatureGroup) -> SchemaRef {
         (MERGED_STAMP, DataType::Int64),
         (IS_ONLINE, DataType::Boolean),
         (EFFECTIVE_STAMP, DataType::Int64),
+        (FEATURES, DataType::Utf8),
     ];
     let fields = features.chain(added).map(|(name, kind)| Field::new(name, kind, true));
     Arc::new(Schema::new(fields.collect::<Vec<_>>()))

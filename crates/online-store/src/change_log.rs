@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes};
 use granary_proto::internal::{
-    ChangeEvent, HeldEvents, ReadEventsRequest, ReadSegmentsResponse, Segment, TrimmedGroup, Write,
+    ChangeEvent, HeldEvents, LoggedWrite, ReadEventsRequest, ReadSegmentsResponse, Segment, TrimmedGroup,
 };
 use granary_proto::{convert, internal as wire};
 use granary_types::invariants::{Invariant, check};
@@ -110,7 +110,7 @@ pub struct OpenSegment {
 /// The last event of each feature group that has an offline table.
 type LastEvents = BTreeMap<u32, u64>;
 
-fn record_last(last: &mut LastEvents, write: Option<&Write>, sequence: u64) {
+fn record_last(last: &mut LastEvents, write: Option<&LoggedWrite>, sequence: u64) {
     if let Some(write) = write.filter(|write| write.offline) {
         last.insert(write.feature_group, sequence);
     }
@@ -192,7 +192,7 @@ impl ChangeLog {
     }
 
     /// Appends the event of an accepted write.
-    pub(crate) fn append(&mut self, stamp: WriteStamp, write: Write) {
+    pub(crate) fn append(&mut self, stamp: WriteStamp, write: LoggedWrite) {
         let sequence = self.next_sequence;
         check(Invariant::DenseSequence, sequence == self.sealed_sequence() + self.open.events + 1, || {
             format!("event {sequence} after {} sealed and {} open ones", self.sealed_sequence(), self.open.events)
@@ -593,7 +593,7 @@ mod tests {
     fn log_of(events: u64) -> ChangeLog {
         let mut log = ChangeLog::default();
         for stamp in 1..=events {
-            log.append(WriteStamp(stamp), Write { row: Bytes::from(vec![7; 100]), ..Write::default() });
+            log.append(WriteStamp(stamp), LoggedWrite { row: Bytes::from(vec![7; 100]), ..LoggedWrite::default() });
         }
         log
     }
@@ -602,10 +602,10 @@ mod tests {
     fn segments_are_sealed_read_and_trimmed() {
         let mut log = log_of(3);
         log.seal(WriteStamp(9));
-        log.append(WriteStamp(10), Write::default());
-        log.append(WriteStamp(11), Write::default());
+        log.append(WriteStamp(10), LoggedWrite::default());
+        log.append(WriteStamp(11), LoggedWrite::default());
         log.seal(WriteStamp(11));
-        log.append(WriteStamp(12), Write::default());
+        log.append(WriteStamp(12), LoggedWrite::default());
         let read = log.segments_after(0, 1);
         assert_eq!(read.segments.len(), 1, "at least one");
         assert_eq!(log.segments_after(3, usize::MAX).segments.len(), 1);
@@ -632,7 +632,7 @@ mod tests {
         let mut log = ChangeLog::default();
         for groups in [[1, 1], [2, 1], [1, 1], [2, 2], [1, 1]] {
             for feature_group in groups {
-                log.append(WriteStamp(1), Write { feature_group, offline: true, ..Write::default() });
+                log.append(WriteStamp(1), LoggedWrite { feature_group, offline: true, ..LoggedWrite::default() });
             }
             log.seal(WriteStamp(1));
         }
@@ -674,7 +674,7 @@ mod tests {
         let snapshot = pinned.snapshot();
         let before = snapshot.open_events();
         for log in [&mut pinned, &mut plain] {
-            log.append(WriteStamp(6), Write::default());
+            log.append(WriteStamp(6), LoggedWrite::default());
             log.seal(WriteStamp(7));
         }
         assert_eq!(snapshot.open_events(), before);
@@ -688,7 +688,7 @@ mod tests {
         for sequence in 1..=200 {
             log.append(
                 WriteStamp(sequence),
-                Write { feature_group: (sequence % 3) as u32, offline: true, ..Write::default() },
+                LoggedWrite { feature_group: (sequence % 3) as u32, offline: true, ..LoggedWrite::default() },
             );
             if sequence % 60 == 0 {
                 log.seal(WriteStamp(sequence));
@@ -716,7 +716,7 @@ mod tests {
 
     #[test]
     fn last_trimmed_events_are_known_by_feature_group_and_survive_a_snapshot() {
-        let write = |group, offline| Write { feature_group: group, offline, ..Write::default() };
+        let write = |group, offline| LoggedWrite { feature_group: group, offline, ..LoggedWrite::default() };
         let mut log = ChangeLog::default();
         let mut stamp = 0;
         for writes in [[(1, true), (2, true)], [(1, true), (3, false)], [(2, true), (2, true)]] {
@@ -752,7 +752,7 @@ mod tests {
         let sealed = |cuts: &[u64], at: u64| {
             let mut log = ChangeLog::default();
             for stamp in 1..=6 {
-                log.append(WriteStamp(stamp), Write { row: Bytes::from(vec![7; 100]), ..Write::default() });
+                log.append(WriteStamp(stamp), LoggedWrite { row: Bytes::from(vec![7; 100]), ..LoggedWrite::default() });
                 if cuts.contains(&stamp) {
                     log.seal(WriteStamp(stamp + at));
                 }
@@ -772,7 +772,7 @@ mod tests {
         assert_eq!(ChangeLog::from_wire(&mut state.clone()).expect("own state").digest(), before);
         state.change_log_digest = Bytes::new();
         let mut unknown = ChangeLog::from_wire(&mut state).expect("own state");
-        unknown.append(WriteStamp(9), Write::default());
+        unknown.append(WriteStamp(9), LoggedWrite::default());
         unknown.seal(WriteStamp(9));
         assert_eq!(unknown.digest(), None, "unknown, and so not comparable");
     }

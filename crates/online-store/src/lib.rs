@@ -29,7 +29,7 @@ mod state_machine;
 mod storage;
 mod store;
 mod ttl;
-mod update;
+mod v12;
 
 pub use change_log::{ChangeLogStatus, OpenSegment, Pressure, decode_segment};
 pub use checkpointer::Progress;
@@ -50,4 +50,3 @@ pub use state_machine::restore::check_restore_piece;
 pub use state_machine::sources::merge_partition_states;
 pub use state_machine::views::OpenView;
 pub use store::{EngineState, ShardStore, Status};
-pub use update::MergeResult;

@@ -212,14 +212,14 @@ impl PinnedSnapshot {
     /// `SnapshotIo` with the error of `visit`, and those of [`ShardStore::scrub`].
     pub fn for_each_cell(&self, visit: &mut dyn FnMut(ExportedCell) -> std::io::Result<()>) -> Result<(), Error> {
         self.store.visit_cells(&*self.wait_for_sstables()?, |key, cell| {
-            let latest = cell::StoredCell::decode(&key, &cell)?.cell.latest;
+            let decoded = cell::StoredCell::decode(&key, &cell)?;
             let exported = ExportedCell {
                 slot: Slot(u16::from_be_bytes([key[0], key[1]])),
                 group: cell::group_id(&key),
                 changed_at: cell::changed_at(&cell),
                 digest: cell::digest(&cell),
-                event_time: latest.as_ref().map(|latest| latest.version.event_time),
-                row: latest.and_then(|latest| latest.value),
+                event_time: decoded.newest_time(),
+                row: decoded.row().cloned(),
                 stored: RestoredCell { key, cell },
             };
             visit(exported).map_err(Error::writing)

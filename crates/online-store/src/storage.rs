@@ -7,6 +7,7 @@ mod engine_cipher;
 pub(crate) mod engine_rows;
 pub(crate) mod memtable;
 pub(crate) mod merge;
+mod patches;
 pub(crate) mod row_cache;
 pub(crate) mod rows;
 pub(crate) mod sstable;

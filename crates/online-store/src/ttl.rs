@@ -5,7 +5,7 @@ use granary_types::EventTime;
 use granary_types::ttl::expires_at;
 
 /// When a record expires, if it has a time to live.
-pub(crate) fn expiry_of(event_time: EventTime, row: &[u8]) -> Option<EventTime> {
+fn expiry_of(event_time: EventTime, row: &[u8]) -> Option<EventTime> {
     RowView::ttl_seconds_of(row).map(|seconds| expires_at(event_time, seconds))
 }
 

@@ -23,6 +23,6 @@ pub use schedule::{schedule_to_wire, view_version_to_wire};
 pub use serving_log::{serving_log_from_wire, serving_log_to_wire};
 pub use value::{floats_from_wire, packed_to_wire, value_from_wire, value_to_wire};
 pub use write::{
-    cluster_from_wire, cluster_to_wire, idempotency_from_wire, stream_from_wire, stream_to_wire, u128_from_wire,
-    u128_to_wire, write_from_wire, write_to_wire,
+    cluster_from_wire, cluster_to_wire, idempotency_from_wire, ordinals_from_wire, ordinals_to_wire, patch_from_wire,
+    patch_to_wire, stream_from_wire, stream_to_wire, u128_from_wire, u128_to_wire, write_from_wire, write_to_wire,
 };

@@ -16,6 +16,7 @@ mod raw_message;
 pub mod signature;
 mod source;
 mod usage;
+pub mod v12;
 mod view_status;
 
 pub use codec::{codec, decoder};

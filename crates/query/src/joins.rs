@@ -6,14 +6,13 @@
 //! A row gets what an online read at its cut-off would have returned, had every event arrived at its event time (TS-1).
 //! `docs/internals/adr/0004-point-in-time-join.md` has the reasons. For a spine row with key `k` and cut-off `c`:
 //!
-//! 1. The join sees the puts and deletes of `k` whose event time is at or before `c`, and that no revert has taken back.
-//! 2. The version wins that no other supersedes, as in the online store.
-//! 3. If the winner is a delete, has expired at `c`, or is older than the look-back before `c`, there is no record.
+//! 1. The join sees the events of `k` whose event time is at or before `c`, and that no revert has taken back.
+//! 2. Each feature has the newest event that sets it. A hard delete hides the older events, as it does online.
+//! 3. If that event is a delete, has expired at `c`, or is older than the look-back before `c`, the feature is null.
 //! 4. Without a record, a key or a cut-off, the features are null. The result has each spine row once, in the same
 //!    order.
 //!
-//! With `only_written_by_cut_off`, events and reverts count only from their write stamps on. A hard delete is then no
-//! version, but hides the versions that were written before it, as it did online.
+//! With `only_written_by_cut_off`, events and reverts count only from their write stamps on.
 //!
 //! Invariants: TS-1, PIT-1 (nothing from after the cut-off) and PIT-2 (nothing newer left out).
 //!
@@ -25,7 +24,7 @@
 //! * `operator` is the join in DataFusion's plan, and `table_function` its name in SQL.
 //! * `execution` runs it: in `blocks` that fit into memory, and with `sorted_join` in the order of the identifier.
 //!   `finished_groups` holds or spills the results of a block.
-//! * `lookups`, `hidden_events`, `candidates` and `group_join` join one block: pure computation over Arrow batches.
+//! * `lookups`, `hidden_events`, `candidates`, `feature_classes` and `group_join` join one block: pure computation over Arrow batches.
 //! * `distributed` lets other query services scan shares of a history, for which they run `partial`.
 //! * `composite_keys` adds their record identifiers to the spine.
 //! * `result_columns` puts the features in the order of their positions, and fills in their defaults.
@@ -51,6 +50,7 @@ mod distributed;
 mod environment;
 mod event;
 mod execution;
+mod feature_classes;
 mod finished_groups;
 mod group_join;
 mod hidden_events;
@@ -98,7 +98,8 @@ const HISTORY: &str = "the feature group's history";
 /// The columns of offline tables that say when and how an event was written. No feature may have these names.
 pub mod provenance {
     pub use granary_offline_store::{
-        EFFECTIVE_STAMP, EVENT_NANOS, EVENT_TIME, EXPIRES_AT, OPERATION, REVERTED_STAMP, SEQUENCE, WRITE_STAMP,
+        EFFECTIVE_STAMP, EVENT_NANOS, EVENT_TIME, EXPIRES_AT, FEATURES, IS_ONLINE, OPERATION, REVERTED_STAMP, SEQUENCE,
+        WRITE_STAMP,
     };
 
     /// The columns that describe an event. [`REVERTED_STAMP`] is only read for markers, and [`EFFECTIVE_STAMP`] only
@@ -136,6 +137,8 @@ pub(crate) struct JoinSpec {
     removed: Option<(String, RemovedHistory)>,
     /// Only with `only_written_by_cut_off`: the name of the feature group and when other programs have changed its rows, if ever.
     updates: Option<(String, Updates)>,
+    /// The feature group, if its table has patches or updates.
+    patched: Option<Arc<FeatureGroup>>,
     signature: Signature,
 }
 
@@ -155,6 +158,7 @@ impl JoinedGroup {
             ignores_ttl: false,
             removed: None,
             updates: None,
+            patched: None,
             signature: Signature::default(),
         };
         Self { group: Arc::clone(group), as_of: None, spec }

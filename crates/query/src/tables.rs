@@ -17,6 +17,7 @@ pub(crate) mod history_uses;
 mod imported_rows;
 pub(crate) mod information_schema;
 pub(crate) mod open_tables;
+pub(crate) mod patches;
 mod permitted_columns;
 mod rewritten_events;
 mod statistics;

@@ -5,7 +5,6 @@ use granary_proto::convert::{cluster_to_wire, feature_group_from_wire, feature_g
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::{Catalog, DeleteGroup, MetaCommand, meta_reply};
 use granary_proto::v1::FeatureGroupStatus;
-use granary_types::feature_group::TRUST_ONLINE_TAG;
 use granary_types::{Error, EventTime, FeatureGroup};
 
 use crate::source::typed;
@@ -76,28 +75,6 @@ pub(crate) fn stop_later_sources(catalog: &mut Catalog, complete_at_ms: u64) -> 
         }
     }
     notes
-}
-
-/// The names of the groups whose [`TRUST_ONLINE_TAG`] may rely on writes that the restored shards lack. The tag's value
-/// does not say when the tag was set. So a tag only stays if `frozen` has it, the catalog of a backup that lacks no write.
-pub(crate) fn untrusted_groups(restored: &CatalogView, frozen: Option<&CatalogView>) -> Vec<String> {
-    let mut names = Vec::new();
-    for group in restored.groups() {
-        let tag = group.tags.get(TRUST_ONLINE_TAG);
-        let frozen_tag = frozen.and_then(|catalog| catalog.group_by_id(group.id)?.tags.get(TRUST_ONLINE_TAG));
-        if tag.is_some() && tag != frozen_tag {
-            names.push(group.name.clone());
-        }
-    }
-    names
-}
-
-/// The line of the plan for one of the [`untrusted_groups`].
-pub(crate) fn untrusted_note(name: &str) -> String {
-    format!(
-        "{name} loses the tag {TRUST_ONLINE_TAG}, so puts that keep protected features may be refused: check the online \
-         values, and set the tag again"
-    )
 }
 
 /// A later group of the same name is deleted instead, unless a view or a service reads it.

@@ -8,7 +8,7 @@ use granary_offline_store::Warehouse;
 use granary_proto::internal::Catalog;
 use granary_types::{ClusterId, Error, ErrorKind, StreamId};
 
-use crate::definitions::{restored_catalog, stop_later_sources, untrusted_groups, untrusted_note};
+use crate::definitions::{restored_catalog, stop_later_sources};
 use crate::{Mode, Request, Source, unfinished_jobs};
 
 /// What the shards are filled from.
@@ -18,8 +18,6 @@ pub(crate) struct Plan {
     pub(crate) catalog: Arc<CatalogView>,
     /// The catalog that the restored cluster begins with.
     pub(crate) restored_catalog: Catalog,
-    /// The names of the groups that lose the tag by which their online store is trusted.
-    pub(crate) untrusted_groups: Vec<String>,
     pub(crate) inventory: Inventory,
     pub(crate) replay: Arc<ReplayPlan>,
     pub(crate) erasures: Arc<Erasures>,
@@ -83,9 +81,6 @@ impl Plan {
             points().map(|point| point.complete_at_ms).chain(at.map(|at| at.0 / 1_000_000)).min().unwrap_or(0);
         let (mut restored_catalog, mut notes) = restored_catalog(request, &catalog, at_end.as_deref())?;
         notes.extend(stop_later_sources(&mut restored_catalog, complete_at_ms));
-        let untrusted_groups =
-            untrusted_groups(&CatalogView::from_wire(&restored_catalog)?, at_end.as_deref().filter(|_| was_frozen));
-        notes.extend(untrusted_groups.iter().map(String::as_str).map(untrusted_note));
         let mut summary = Summary {
             source: inventory.archive.cluster,
             complete_at_ms,
@@ -99,7 +94,7 @@ impl Plan {
         };
         let last_ms = points().map(|point| point.complete_at_ms).max().filter(|_| at.is_none());
         summary.notes.extend(unfinished_jobs::check(request, complete_at_ms, last_ms.unwrap_or(complete_at_ms)).await?);
-        Ok(Self { catalog, restored_catalog, untrusted_groups, inventory, replay, erasures, summary })
+        Ok(Self { catalog, restored_catalog, inventory, replay, erasures, summary })
     }
 }
 

@@ -11,10 +11,8 @@ use granary_offline_store::{Claim, OWNER_CHECK_INTERVAL, Owner, Warehouse};
 use granary_proto::internal::change_source::Change;
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::{
-    AdvanceRestore, BackupErasures, BackupSettings, BeginRestore, ChangeSource, RestorePhase, StopSource, UpdateTags,
+    AdvanceRestore, BackupErasures, BackupSettings, BeginRestore, ChangeSource, RestorePhase, StopSource,
 };
-use granary_proto::v1::UpdateTagsRequest;
-use granary_types::feature_group::TRUST_ONLINE_TAG;
 use granary_types::{Error, ErrorKind, FeatureGroupId, WriteStamp};
 use prost::Message;
 use tokio::time::Instant;
@@ -171,26 +169,15 @@ impl Restore {
         }
         let last_stamp = old.last_stamp().max(plan.summary.complete_at_ms * 1_000_000);
         let moment = self.request.mode.at().unwrap_or(WriteStamp(last_stamp));
-        let (witnesses, tables) = tables.finish(&self.client, moment).await?;
+        let (witnesses, tables) = tables.finish(moment).await?;
         let recorded = target.warehouse.clone().unwrap_or_default();
         let token = 1 + recorded.token.max(warehouse.token().await.map_err(typed)?);
         warehouse.put_token(token).await.map_err(typed)?;
         self.check_is_last_attempt(target.recovery().attempt)?;
         self.client.propose(Command::SetWarehouse(recorded.raised_to(token, &witnesses))).await?;
         self.own_warehouse().await?;
-        self.remove_trust_tags(&plan.untrusted_groups).await?;
         let proof = new.prove_and_open(&old, last_stamp.max(plan.erasures.last_stamp())).await?;
         Ok(Proof { complete_at_ms: plan.summary.complete_at_ms, tables, ..proof })
-    }
-
-    /// Commands remove the tags, because a restore of lost shards keeps its cluster's catalog.
-    async fn remove_trust_tags(&self, groups: &[String]) -> Result<(), Error> {
-        for name in groups {
-            let remove = vec![TRUST_ONLINE_TAG.to_owned()];
-            let request = UpdateTagsRequest { feature_group: name.clone(), remove, ..UpdateTagsRequest::default() };
-            self.client.propose(Command::UpdateTags(UpdateTags { request: Some(request) })).await?;
-        }
-        Ok(())
     }
 
     /// Step 6. A write that was acknowledged before the first backup would be in no backup, and one that was acknowledged

@@ -10,10 +10,11 @@ use granary_backup::{Archive, Base, ClusterClient, Inventory, Manifest, ReplayPl
 use granary_catalog::CatalogView;
 use granary_node::StoppedNode;
 use granary_offline_store::Warehouse;
+use granary_proto::convert::write_from_wire;
 use granary_proto::internal::shard_command::Command;
-use granary_proto::internal::{RaftLogId, ReadLogRequest, ReadLogResponse, RestorePoint, ShardCommand, WriteKind};
+use granary_proto::internal::{RaftLogId, ReadLogRequest, ReadLogResponse, RestorePoint, ShardCommand};
 use granary_runtime::Runtime;
-use granary_types::{Error, ErrorKind, FeatureGroupId, NodeId, ReplicaId, ShardId, StreamId};
+use granary_types::{Error, ErrorKind, FeatureGroupId, NodeId, ReplicaId, ShardId, StreamId, WriteKind};
 use prost::Message;
 
 use crate::Source;
@@ -302,9 +303,14 @@ async fn list_lost_writes(
 
 /// The rows of loads are not listed, because the restored cluster sends them again from the table.
 fn writes_of(command: Command, catalog: &CatalogView) -> Vec<LostWrite> {
-    let Command::Write(batch) = command else { return Vec::new() };
+    let batch = match command {
+        Command::Write(batch) => batch,
+        Command::WriteV12(batch) => batch.into(),
+        _ => return Vec::new(),
+    };
     let name = |id| catalog.group_by_id(FeatureGroupId(id)).map_or_else(|| id.to_string(), |group| group.name.clone());
-    let of_clients = batch.writes.iter().filter(|write| write.kind() != WriteKind::Expiry);
+    let is_expiry = |write: &_| write_from_wire(write).is_ok_and(|it| matches!(it.kind, WriteKind::Expiry { .. }));
+    let of_clients = batch.writes.iter().filter(|write| !is_expiry(write));
     let lost = of_clients.map(|write| LostWrite {
         feature_group: name(write.feature_group),
         record: String::from_utf8_lossy(&write.record).into_owned(),

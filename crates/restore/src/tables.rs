@@ -8,11 +8,9 @@ use std::sync::Arc;
 use granary_backup::{ClusterClient, Manifest, time_text};
 use granary_catalog::{CatalogView, WarehouseEntry};
 use granary_offline_store::{
-    CommitOutcome, LoadState, OfflineRow, OfflineTable, OffsetMove, RecordedWitnesses, Warehouse, WrittenFile,
-    lost_events,
+    CommitOutcome, OfflineRow, OfflineTable, OffsetMove, RecordedWitnesses, Warehouse, WrittenFile, lost_events,
 };
-use granary_proto::internal::meta_command::Command;
-use granary_proto::internal::{OfflineOnlyRows, SetWarehouse, ShardControlState};
+use granary_proto::internal::ShardControlState;
 use granary_types::{
     Error, ErrorKind, EventTime, FeatureGroup, FeatureGroupId, FeatureGroupStatus, StreamId, TableWitness, WriteStamp,
     with_causes,
@@ -179,7 +177,6 @@ impl<'a> Tables<'a> {
     /// Returns the witnesses for the catalog.
     pub(crate) async fn finish(
         mut self,
-        client: &ClusterClient,
         moment: WriteStamp,
     ) -> Result<(BTreeMap<FeatureGroupId, TableWitness>, TableProof), Error> {
         self.fill_empty_tables(moment).await?;
@@ -198,7 +195,6 @@ impl<'a> Tables<'a> {
         for (id, table) in &mut self.open {
             if self.request.mode.is_clone() {
                 table.rewind(&self.last_sequences, moment).await.map_err(typed)?;
-                Box::pin(record_unfinished_loads(client, self.catalog, table)).await?;
             }
             let offsets = table.offsets(&streams).await.map_err(typed)?;
             if self.last_sequences.iter().any(|(stream, last)| offsets[stream] > *last) {
@@ -213,31 +209,6 @@ impl<'a> Tables<'a> {
         }
         Ok((witnesses, self.proof))
     }
-}
-
-/// Lists the online loads that were unfinished at a clone's moment as offline-only rows. The source's catalog lacks those
-/// loads that have ended since.
-async fn record_unfinished_loads(
-    client: &ClusterClient,
-    catalog: &CatalogView,
-    table: &mut OfflineTable,
-) -> Result<(), Error> {
-    // Views take no puts.
-    let (Some(recorded), None) = (&catalog.warehouse, &table.group().schedule) else { return Ok(()) };
-    let history = table.load_history().await.map_err(typed)?;
-    for load in history.older_loads.iter().chain(&history.loads) {
-        let (LoadState::OnlinePending, Some(newest_event_us)) = (load.state, load.newest_event_us) else { continue };
-        let rows = OfflineOnlyRows {
-            feature_group: table.group().id.0,
-            load: Some(load.call),
-            newest_event_us,
-            written_at_us: load.loaded_at_ms.cast_signed() * 1_000,
-        };
-        client
-            .propose(Command::SetWarehouse(SetWarehouse { offline_only_rows: Some(rows), ..recorded.change() }))
-            .await?;
-    }
-    Ok(())
 }
 
 /// An event of a group that the catalog lacks is left out, as its cell is.

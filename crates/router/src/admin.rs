@@ -9,6 +9,7 @@ pub(crate) mod feature_groups;
 pub(crate) mod feature_services;
 mod feature_views;
 mod grants;
+mod horizons;
 mod indirect_access;
 pub(crate) mod policies;
 mod quotas;

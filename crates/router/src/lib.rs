@@ -83,10 +83,8 @@ use metrics::Metrics;
 /// The classes of writes to a shard. Each has a batcher of its own.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum WriteClass {
-    /// Puts and deletes.
+    /// Single writes and small batches.
     Plain,
-    /// Updates. A record that is updated often takes one of them for each commit, and puts must not wait for that.
-    Updates,
     /// Writes of streams and of large batches. Nodes hold them back to leave room for the other classes.
     Bulk,
     /// Rows of serving logs. Nodes refuse them first.

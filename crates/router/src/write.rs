@@ -4,9 +4,9 @@
 pub(crate) mod batch;
 pub(crate) mod encoded_record;
 mod idempotency;
-mod kept_features;
 pub(crate) mod key_order;
 pub(crate) mod outcome;
+mod patch;
 pub(crate) mod put_records;
 pub(crate) mod revert;
 pub(crate) mod source;
@@ -19,7 +19,8 @@ use std::time::Duration;
 
 use granary_auth::Action;
 use granary_proto::convert::write_to_wire;
-use granary_proto::internal;
+use granary_proto::{internal, v12};
+use granary_row::RowView;
 use granary_shard_client::Deadline;
 use granary_types::record::RawValue;
 use granary_types::{
@@ -117,8 +118,7 @@ impl Router {
             self.learn_names(std::slice::from_ref(&command)).await?;
             let write = self.validate_put(Action::PutRecord, command)?;
             self.meter_write(&write, timer.began)?;
-            let class = if write.kept.is_some() { WriteClass::Updates } else { WriteClass::Plain };
-            self.write(class, write.slot, write_to_wire(&write), deadline).await
+            self.write(WriteClass::Plain, write.slot, write_to_wire(&write), deadline).await
         };
         let result = put.await;
         timer.observe(&result);
@@ -201,17 +201,10 @@ impl Router {
         results.pop().expect("a result for each write")
     }
 
-    /// The shard that owns the slot now; `None` before there are shards. Sets the fields of the message that differ
-    /// between attempts.
+    /// The shard that owns the slot now; `None` before there are shards. Sets the message's epoch.
     pub(crate) fn route(&self, slot: Slot, message: &mut internal::Write) -> Option<ShardId> {
         let (shard, epoch) = self.context.view().shard_of(slot)?;
         message.epoch = epoch.0;
-        if message.kind() == internal::WriteKind::Update || !message.kept_features.is_empty() {
-            message.now_nanos = self.context.runtime.now_nanos();
-        }
-        if message.offline && !message.kept_features.is_empty() {
-            message.history_check = Some(kept_features::history_check(&self.context.view(), message));
-        }
         Some(shard)
     }
 
@@ -228,10 +221,19 @@ impl Router {
             let error = Error::new(ErrorKind::Unavailable, "the catalog has no shards yet");
             return vec![Err(AttemptError::retryable("no_route", error)); count];
         };
+        let is_old = self.context.catalog.borrow().membership().cluster_version == v12::VERSION;
+        let messages = if is_old { messages.into_iter().map(|it| self.downgrade(it)).collect() } else { messages };
         match self.write_batcher(shard, queue).write(messages, deadline).await {
             Ok(applied) => write_results(self.context.catalog.borrow().cluster, shard, &applied),
             Err(failed) => vec![Err(failed.into()); count],
         }
+    }
+
+    /// The form of a write for a cluster whose upgrade has not ended.
+    fn downgrade(&self, message: internal::Write) -> internal::Write {
+        let row = message.row.clone();
+        let present = || RowView::open(&row).iter().flat_map(RowView::present).map(|it| it.0.into()).collect();
+        v12::downgrade(message, present, self.context.runtime.now_nanos())
     }
 }
 

@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 
 use bytes::Bytes;
-use granary_types::record::RecordUpdate;
 use granary_types::{
-    EventTime, FeatureGroup, FeatureOrdinal, FeatureValue, Record, RecordIdentifier, Scalar, SchemaVersion, Ttl,
+    EventTime, Feature, FeatureGroup, FeatureOrdinal, FeatureType, FeatureValue, Record, RecordIdentifier, Scalar,
+    SchemaVersion, Ttl,
 };
 use rkyv::rancor;
 
@@ -48,12 +48,6 @@ pub fn encode_delete(
     Ok(encode_row(group.schema.version, None, &values))
 }
 
-/// Encodes the new values of an update, which were checked against the group's schema at `schema_version`, and the time
-/// to live that replaces the record's.
-pub fn encode_update(update: &RecordUpdate, schema_version: SchemaVersion) -> Bytes {
-    encode_values(schema_version, update.ttl, &update.values)
-}
-
 /// Merges an update into the row `base`: values and time to live of `update` replace those of `base`. The result has
 /// the newer of the two schema versions.
 ///
@@ -72,26 +66,34 @@ pub fn merge(base: &[u8], update: &[u8]) -> Result<Bytes, Error> {
     Ok(encode_row(version, update.ttl_seconds().or(base.ttl_seconds()), &values))
 }
 
-/// Returns the row `put` with the time to live of `base`, and with the values that `base` has for the features `kept`,
-/// which must be sorted.
+/// A row, and which of its values [`combine`] takes.
+pub type Part<'a> = (&'a [u8], &'a dyn Fn(FeatureOrdinal) -> bool);
+
+/// Makes one row of some values of several rows. At most one part may take a feature.
 ///
 /// # Errors
-/// When one of the two is not a valid row.
-pub fn keep(base: &[u8], kept: &[FeatureOrdinal], put: &[u8]) -> Result<Bytes, Error> {
-    let (base, put) = (RowView::open(base)?, RowView::open(put)?);
-    let is_kept = |ordinal: FeatureOrdinal| kept.binary_search(&ordinal).is_ok();
-    let mut values: Vec<_> = put.values().filter(|(ordinal, _)| !is_kept(*ordinal)).collect();
-    values.extend(base.values().filter(|(ordinal, _)| is_kept(*ordinal)));
+/// When one of them is not a valid row.
+pub fn combine<'a>(ttl_seconds: Option<u64>, parts: impl IntoIterator<Item = Part<'a>>) -> Result<Bytes, Error> {
+    let (mut version, mut values) = (SchemaVersion(0), Vec::new());
+    for (row, is_taken) in parts {
+        let row = RowView::open(row)?;
+        version = version.max(row.schema_version());
+        values.extend(row.values().filter(|(ordinal, _)| is_taken(*ordinal)));
+    }
     values.sort_by_key(|(ordinal, _)| *ordinal);
-    Ok(encode_row(base.schema_version().max(put.schema_version()), base.ttl_seconds(), &values))
+    Ok(encode_row(version, ttl_seconds, &values))
 }
 
-/// Sets a Timestamp feature in a row.
+/// Sets the event time feature, which has the type `kind`, in a row.
 ///
 /// # Errors
-/// When `row` is not a valid row.
-pub fn with_timestamp(row: &[u8], feature: FeatureOrdinal, time: EventTime) -> Result<Bytes, Error> {
-    let value = FeatureValue::from(Scalar::Timestamp(time.micros()));
+/// When `row` is not a valid row, or the type holds no time.
+pub fn with_time(row: &[u8], feature: FeatureOrdinal, kind: FeatureType, time: EventTime) -> Result<Bytes, Error> {
+    let value = match kind {
+        FeatureType::Timestamp => FeatureValue::from(Scalar::Timestamp(time.micros())),
+        _ => FeatureValue::parse(&Feature::new(feature, "", kind), time.text(kind))
+            .map_err(|error| Error::Corrupt(error.message))?,
+    };
     merge(row, &encode_row(SchemaVersion(0), None, &[(feature, value)]))
 }
 

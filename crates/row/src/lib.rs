@@ -16,13 +16,13 @@ mod cells;
 pub mod columns;
 mod encode;
 mod format;
+mod patched;
 mod values;
 mod view;
 
 pub use cells::Cells;
-pub use encode::{
-    decode, encode, encode_delete, encode_update, encode_values, keep, merge, project, value_bytes, with_timestamp,
-};
+pub use encode::{Part, combine, decode, encode, encode_delete, encode_values, merge, project, value_bytes, with_time};
+pub use patched::PatchedRow;
 pub use view::{Layout, RowView, TypedIndex, ValueRef, Values};
 
 /// The format version that this build writes: the first byte of every row.

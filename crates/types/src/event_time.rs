@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use chrono::{DateTime, Datelike, NaiveDate, NaiveDateTime, NaiveTime, Timelike};
 
+use crate::horizon::HORIZON_TAG;
 use crate::{Error, FeatureType};
 
 const NANOS_PER_SECOND: i128 = 1_000_000_000;
@@ -29,8 +30,8 @@ impl EventTime {
     /// The latest event time.
     pub const MAX: Self = Self { seconds: MAX_SECONDS, nanos: 999_999_999 };
 
-    /// The default of how far an event time may be in the future: ten years of 365.25 days.
-    pub const DEFAULT_AHEAD_MAX: Duration = Duration::from_hours(10 * 8_766);
+    /// How far an event time may be in the future by default, unless its group has a horizon.
+    pub const DEFAULT_AHEAD_MAX: Duration = Duration::from_mins(15);
 
     /// An event time from whole seconds since the Unix epoch and the nanoseconds after them (`0..1_000_000_000`).
     ///
@@ -169,14 +170,15 @@ impl EventTime {
             return Ok(());
         }
         let limit = Self::from_nanos(limit)?;
-        let mut message = format!(
-            "event time {self} is too far in the future, event_time_ahead_max allows {} now",
-            limit.whole_seconds()
-        );
+        let mut message =
+            format!("event time {self} is too far in the future, the latest is {} now", limit.whole_seconds());
         if self.seconds >= MILLIS_MIN {
             let in_millis = Self::from_nanos(self.nanos() / 1_000)?.whole_seconds();
             message +=
                 &format!(": a number of milliseconds may have been taken for seconds, it would mean {in_millis}");
+        } else {
+            message +=
+                &format!(": check its time zone, or for forecasts give the group a tag such as {HORIZON_TAG}=7d");
         }
         Err(Error::invalid(message))
     }

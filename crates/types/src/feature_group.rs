@@ -32,9 +32,6 @@ pub const TAG_KEY_LEN_MAX: usize = 128;
 pub const TAG_VALUE_LEN_MAX: usize = 256;
 /// The tag of the groups that a push source of Feast writes to. Its value is the source's name.
 pub const PUSH_SOURCE_TAG: &str = "feast_push_source";
-/// The tag whose value is a time in ISO-8601. Writes that keep protected features ignore what was written to only one of the
-/// two stores up to that time.
-pub const TRUST_ONLINE_TAG: &str = "granary_trust_online_as_of";
 /// The most parameters of a feature.
 pub const PARAMETER_COUNT_MAX: usize = 25;
 /// The longest key or value of a parameter, and the longest description of a feature, in characters.

@@ -15,6 +15,7 @@ pub mod expectation;
 mod expectation_syntax;
 pub mod feature_group;
 pub mod feature_type;
+pub mod horizon;
 pub mod identifier;
 pub mod ids;
 pub mod invariants;
@@ -28,6 +29,7 @@ pub mod rejected_messages;
 pub mod scalar;
 pub mod schedule;
 pub mod serving_log;
+pub mod setters;
 pub mod spelling;
 pub mod suggest;
 pub mod ttl;
@@ -57,9 +59,9 @@ pub use record::Record;
 pub use scalar::Scalar;
 pub use ttl::{Ttl, TtlUnit};
 pub use value::{FeatureValue, Value};
-pub use version::{Cell, Version, Versioned, WriteStamp, supersedes};
+pub use version::{Cell, Patch, Version, Versioned, WriteStamp, supersedes};
 pub use witness::TableWitness;
-pub use write::{Idempotency, KeptFeatures, Targets, Write, WriteKind};
+pub use write::{Idempotency, NamedFeatures, Needs, Targets, Write, WriteKind};
 
 /// The largest message between nodes and to clients, in bytes: a batch of 100 records of 350 KB each fits.
 pub const MESSAGE_LEN_MAX: usize = 64 << 20;

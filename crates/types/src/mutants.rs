@@ -27,7 +27,7 @@ pub enum Mutant {
     AcknowledgesUncommitted,
     /// A commit does not check the current offsets of the streams.
     CommitsBlindly,
-    /// An update is applied even if its record was written to after the merge.
+    /// An update is applied even if it is older than its record.
     UpdatesBlindly,
     /// A replica that joins a group initializes a group of its own.
     NewReplicaInitializes,

@@ -291,7 +291,7 @@ pub fn check_len(length: usize) -> Result<(), Error> {
 pub struct RecordUpdate {
     /// The record to update.
     pub identifier: RecordIdentifier,
-    /// The new event time. `None` keeps the record's.
+    /// The event time, if the caller has given one.
     pub event_time: Option<EventTime>,
     /// The new values, sorted by ordinal. They include the event time if `event_time` is set, and never the identifier.
     pub values: Vec<(FeatureOrdinal, FeatureValue)>,
@@ -306,8 +306,7 @@ impl RecordUpdate {
     ///
     /// # Errors
     /// `Invalid`, with the name of the feature, if one is unknown, given twice or of the wrong type. Also if
-    /// there are no values, if they contain a different identifier, if there is a time to live without the event time
-    /// from which it counts, or if the values are too long for a record.
+    /// there are no values, if they contain a different identifier, or if the values are too long for a record.
     pub fn parse(
         group: &FeatureGroup,
         identifier: &str,
@@ -328,12 +327,6 @@ impl RecordUpdate {
             Some(text) => Some(EventTime::parse(event_time_feature.kind, &text)?),
             None => None,
         };
-        if ttl.is_some() && event_time.is_none() && !group.uses_write_time {
-            return Err(Error::invalid(format!(
-                "a time to live needs the event time it counts from: feature {:?} is missing",
-                event_time_feature.name
-            )));
-        }
         Ok(Self { identifier, event_time, values: parsed, nulls, ttl })
     }
 }

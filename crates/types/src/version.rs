@@ -5,7 +5,7 @@
 use std::cmp::Ordering;
 use std::fmt;
 
-use crate::EventTime;
+use crate::{EventTime, FeatureOrdinal};
 
 /// A hybrid logical time in nanoseconds since the Unix epoch: the shard leader's clock, raised if needed so that it
 /// strictly increases with every write of the shard. Apply computes it from the stamp in the Raft entry.
@@ -59,6 +59,17 @@ pub struct Versioned<T> {
     pub version: Version,
     /// The value; `None` is a soft delete, which is a version like any other.
     pub value: Option<T>,
+}
+
+/// A patch that is the newest event of some features of its record.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Patch {
+    /// The version of its event.
+    pub version: Version,
+    /// The time to live of its values.
+    pub ttl_seconds: Option<u64>,
+    /// These features, in ascending order.
+    pub features: Vec<FeatureOrdinal>,
 }
 
 /// The stored state of one record.

@@ -1,13 +1,15 @@
 //! A write to one record, as routers send it to a shard and as the Raft log stores it.
 //!
-//! The router checks and encodes the row once. No other component changes these bytes before they are written to the
+//! The router checks and encodes the row once. Only a patch and an update get more values before they are written to the
 //! Parquet file.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 
-use crate::{Epoch, EventTime, FeatureGroupId, FeatureOrdinal, RecordIdentifier, Slot, WriteId, WriteStamp};
+use crate::{
+    Epoch, EventTime, FeatureGroupId, FeatureOrdinal, FeatureType, RecordIdentifier, Slot, WriteId, WriteStamp,
+};
 
 /// The kind of a write.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
@@ -18,28 +20,27 @@ pub enum WriteKind {
     SoftDelete,
     /// Resets the record, so that a later put may have an older event time.
     HardDelete,
-    /// Replaces some values of a live record. The row is the merged one. The write is refused if the record was written
-    /// to after it was read.
-    Update {
-        /// The last stamp of the shard when the record was read.
-        based_on: WriteStamp,
-    },
-    /// Frees the row of an expired version, which still outranks older events. The event time is that of the expiry. It
+    /// Sets the features in [`Write::named`].
+    Patch(Needs),
+    /// SageMaker's update: a put of a live record's values, with new ones for the features in [`Write::named`].
+    Update,
+    /// Frees the row of an expired record, which still outranks older events. The event time is that of the expiry. It
     /// is refused if the record was written to after it was read.
     Expiry {
-        /// The last stamp of the shard when the record was read.
-        based_on: WriteStamp,
+        /// The stamp of the record's last change when it was read.
+        changed_at: WriteStamp,
     },
 }
 
-impl WriteKind {
-    /// For a conditional write, the last stamp of the shard when the record was read.
-    pub fn based_on(self) -> Option<WriteStamp> {
-        match self {
-            Self::Update { based_on } | Self::Expiry { based_on } => Some(based_on),
-            Self::Put | Self::SoftDelete | Self::HardDelete => None,
-        }
-    }
+/// Why a patch is refused if its record does not exist.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
+pub enum Needs {
+    /// It is not: it creates the record.
+    Nothing,
+    /// An expectation refuses nulls in the features that it does not name.
+    OtherFeatures,
+    /// It is an update. Without a time to live, it also gets the longest that the record has.
+    Record,
 }
 
 /// The stores that a write goes to.
@@ -67,13 +68,15 @@ impl Idempotency {
     }
 }
 
-/// The features that keep their values in a write, because they are protected from its caller.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KeptFeatures {
-    /// Not empty, and in ascending order.
+/// The features that a patch or an update names. Ordinals ascend.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct NamedFeatures {
+    /// Those without a value in the row become null. A patch always names the key and the event time.
     pub ordinals: Vec<FeatureOrdinal>,
-    /// Whether an expectation refuses a record that lacks them.
-    pub are_required: bool,
+    /// The other features that are protected from the caller.
+    pub protected: Vec<FeatureOrdinal>,
+    /// The type of the event time feature, if the caller has left out an event time that it could have given.
+    pub time_type: Option<FeatureType>,
 }
 
 /// A write, as in a Raft entry.
@@ -93,10 +96,10 @@ pub struct Write {
     pub record: RecordIdentifier,
     /// The event time given by the caller.
     pub event_time: EventTime,
-    /// The event time feature, if the shard must replace the event time by the write's stamp.
+    /// The event time feature, if the shard must give the write its event time.
     pub stamped_feature: Option<FeatureOrdinal>,
-    /// Only set until the leader has merged the write into its record.
-    pub kept: Option<Box<KeptFeatures>>,
+    /// Set for a patch and an update.
+    pub named: Option<Box<NamedFeatures>>,
     /// The kind of write.
     pub kind: WriteKind,
     /// The stores that it goes to.

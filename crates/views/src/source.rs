@@ -34,11 +34,12 @@ pub trait SourceTable: Send + Sync {
     fn time_range(&self) -> BoxFuture<'_, Result<Option<(i64, i64)>, Error>>;
 
     /// Visits the events from the time `from` on: of the rows with one record identifier and event time, the last write
-    /// that is not reverted, unless that is a delete.
+    /// that is not reverted, with the patches that follow it, unless that write is a delete.
     fn events<'a>(&'a self, from: i64, visit: Visitor<'a>) -> BoxFuture<'a, Result<(), Error>>;
 
     /// Visits the puts from the time `from` on that share their record identifier and event time with other rows, if
-    /// one of all these rows is after the offsets `checked`.
+    /// one of all these rows is after the offsets `checked`. Also visits all rows and corrections of the records that have
+    /// such a row and a patch.
     fn rewritten_events<'a>(
         &'a self,
         from: i64,

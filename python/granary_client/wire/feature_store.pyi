@@ -1208,20 +1208,22 @@ class BatchWriteRecordRequest(_message.Message):
     def __init__(self, entries: _Optional[_Iterable[_Union[PutRecordRequest, _Mapping]]] = ...) -> None: ...
 
 class PutRecordsRequest(_message.Message):
-    __slots__ = ("feature_group", "columns", "arrow", "target_stores", "ttl", "write_id")
+    __slots__ = ("feature_group", "columns", "arrow", "target_stores", "ttl", "write_id", "merge")
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
     COLUMNS_FIELD_NUMBER: _ClassVar[int]
     ARROW_FIELD_NUMBER: _ClassVar[int]
     TARGET_STORES_FIELD_NUMBER: _ClassVar[int]
     TTL_FIELD_NUMBER: _ClassVar[int]
     WRITE_ID_FIELD_NUMBER: _ClassVar[int]
+    MERGE_FIELD_NUMBER: _ClassVar[int]
     feature_group: str
     columns: _containers.RepeatedCompositeFieldContainer[FeatureColumn]
     arrow: bytes
     target_stores: _containers.RepeatedScalarFieldContainer[TargetStore]
     ttl: Ttl
     write_id: bytes
-    def __init__(self, feature_group: _Optional[str] = ..., columns: _Optional[_Iterable[_Union[FeatureColumn, _Mapping]]] = ..., arrow: _Optional[bytes] = ..., target_stores: _Optional[_Iterable[_Union[TargetStore, str]]] = ..., ttl: _Optional[_Union[Ttl, _Mapping]] = ..., write_id: _Optional[bytes] = ...) -> None: ...
+    merge: bool
+    def __init__(self, feature_group: _Optional[str] = ..., columns: _Optional[_Iterable[_Union[FeatureColumn, _Mapping]]] = ..., arrow: _Optional[bytes] = ..., target_stores: _Optional[_Iterable[_Union[TargetStore, str]]] = ..., ttl: _Optional[_Union[Ttl, _Mapping]] = ..., write_id: _Optional[bytes] = ..., merge: _Optional[bool] = ...) -> None: ...
 
 class BatchWriteError(_message.Message):
     __slots__ = ("entry", "code", "message")

@@ -471,23 +471,21 @@ class LostEvents(_message.Message):
     def __init__(self, stream: _Optional[str] = ..., after: _Optional[int] = ..., until: _Optional[int] = ...) -> None: ...
 
 class RevertRequest(_message.Message):
-    __slots__ = ("feature_group", "written_from_us", "written_until_us", "principal", "apply", "with_updates")
+    __slots__ = ("feature_group", "written_from_us", "written_until_us", "principal", "apply")
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]
     WRITTEN_FROM_US_FIELD_NUMBER: _ClassVar[int]
     WRITTEN_UNTIL_US_FIELD_NUMBER: _ClassVar[int]
     PRINCIPAL_FIELD_NUMBER: _ClassVar[int]
     APPLY_FIELD_NUMBER: _ClassVar[int]
-    WITH_UPDATES_FIELD_NUMBER: _ClassVar[int]
     feature_group: str
     written_from_us: int
     written_until_us: int
     principal: str
     apply: bool
-    with_updates: bool
-    def __init__(self, feature_group: _Optional[str] = ..., written_from_us: _Optional[int] = ..., written_until_us: _Optional[int] = ..., principal: _Optional[str] = ..., apply: _Optional[bool] = ..., with_updates: _Optional[bool] = ...) -> None: ...
+    def __init__(self, feature_group: _Optional[str] = ..., written_from_us: _Optional[int] = ..., written_until_us: _Optional[int] = ..., principal: _Optional[str] = ..., apply: _Optional[bool] = ...) -> None: ...
 
 class RevertResponse(_message.Message):
-    __slots__ = ("events", "records", "puts", "deletes", "corrected_events", "reverted_events", "online_records", "dependent_updates", "unrestored_records", "online_only_records", "examples", "unrestored_examples", "records_beyond_retention", "examples_beyond_retention", "may_miss_removed_events", "applied", "with_updates", "written_from_us", "written_until_us", "principal")
+    __slots__ = ("events", "records", "puts", "deletes", "corrected_events", "reverted_events", "online_records", "dependent_updates", "unrestored_records", "online_only_records", "examples", "unrestored_examples", "records_beyond_retention", "examples_beyond_retention", "may_miss_removed_events", "applied", "written_from_us", "written_until_us", "principal")
     EVENTS_FIELD_NUMBER: _ClassVar[int]
     RECORDS_FIELD_NUMBER: _ClassVar[int]
     PUTS_FIELD_NUMBER: _ClassVar[int]
@@ -504,7 +502,6 @@ class RevertResponse(_message.Message):
     EXAMPLES_BEYOND_RETENTION_FIELD_NUMBER: _ClassVar[int]
     MAY_MISS_REMOVED_EVENTS_FIELD_NUMBER: _ClassVar[int]
     APPLIED_FIELD_NUMBER: _ClassVar[int]
-    WITH_UPDATES_FIELD_NUMBER: _ClassVar[int]
     WRITTEN_FROM_US_FIELD_NUMBER: _ClassVar[int]
     WRITTEN_UNTIL_US_FIELD_NUMBER: _ClassVar[int]
     PRINCIPAL_FIELD_NUMBER: _ClassVar[int]
@@ -524,11 +521,10 @@ class RevertResponse(_message.Message):
     examples_beyond_retention: _containers.RepeatedScalarFieldContainer[str]
     may_miss_removed_events: bool
     applied: bool
-    with_updates: bool
     written_from_us: int
     written_until_us: int
     principal: str
-    def __init__(self, events: _Optional[int] = ..., records: _Optional[int] = ..., puts: _Optional[int] = ..., deletes: _Optional[int] = ..., corrected_events: _Optional[int] = ..., reverted_events: _Optional[int] = ..., online_records: _Optional[int] = ..., dependent_updates: _Optional[int] = ..., unrestored_records: _Optional[int] = ..., online_only_records: _Optional[int] = ..., examples: _Optional[_Iterable[_Union[RevertChange, _Mapping]]] = ..., unrestored_examples: _Optional[_Iterable[str]] = ..., records_beyond_retention: _Optional[int] = ..., examples_beyond_retention: _Optional[_Iterable[str]] = ..., may_miss_removed_events: _Optional[bool] = ..., applied: _Optional[bool] = ..., with_updates: _Optional[bool] = ..., written_from_us: _Optional[int] = ..., written_until_us: _Optional[int] = ..., principal: _Optional[str] = ...) -> None: ...
+    def __init__(self, events: _Optional[int] = ..., records: _Optional[int] = ..., puts: _Optional[int] = ..., deletes: _Optional[int] = ..., corrected_events: _Optional[int] = ..., reverted_events: _Optional[int] = ..., online_records: _Optional[int] = ..., dependent_updates: _Optional[int] = ..., unrestored_records: _Optional[int] = ..., online_only_records: _Optional[int] = ..., examples: _Optional[_Iterable[_Union[RevertChange, _Mapping]]] = ..., unrestored_examples: _Optional[_Iterable[str]] = ..., records_beyond_retention: _Optional[int] = ..., examples_beyond_retention: _Optional[_Iterable[str]] = ..., may_miss_removed_events: _Optional[bool] = ..., applied: _Optional[bool] = ..., written_from_us: _Optional[int] = ..., written_until_us: _Optional[int] = ..., principal: _Optional[str] = ...) -> None: ...
 
 class RevertChange(_message.Message):
     __slots__ = ("record", "event_time", "values", "deletes")

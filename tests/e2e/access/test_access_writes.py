@@ -7,7 +7,6 @@ import queue
 import secrets
 from concurrent.futures import ThreadPoolExecutor
 
-import deltalake
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
@@ -32,7 +31,6 @@ forbid (principal == User::"pipeline", action == Action::"ReadFeature", resource
 """
 ROLES = {"alice": "staff", "rita": "staff", "wes": "staff", "hana": "staff", "reader": "", "manager": "", "pipeline": ""}
 EARLIER, LATER = "2023-01-01T00:00:00Z", "2024-02-01T00:00:00Z"
-TRUST = "granary_trust_online_as_of"
 HOUR = {"unit": "TTL_UNIT_HOURS", "value": 1}
 
 
@@ -91,16 +89,13 @@ def refusal(client, method, status="PERMISSION_DENIED", /, **request):
     return message
 
 
-def is_in_doubt(client, group, **values):
-    """Puts a record, and returns whether that is refused because the two stores may differ."""
-    status, message = client.outcome("PutRecord", **put(group, **values))
-    assert status == "OK" or (status == "INVALID_ARGUMENT" and TRUST in message), message
-    return status != "OK"
-
-
-def trust_online(cluster, group):
-    now = f"{datetime.datetime.now(datetime.timezone.utc):%Y-%m-%dT%H:%M:%S.%fZ}"
-    cluster.hana.call("UpdateTags", feature_group=group, set={TRUST: now})
+def trained(cluster, group, id=1, at=None):
+    """The salary in a training set."""
+    join = {"spine_sql": f"SELECT {id} AS id, '{at or from_now(2)}' AS cut", "cut_off_column": "cut",
+            "joins": [{"feature_group": group, "spine_key_column": "id", "features": ["salary"]}]}
+    batches = cluster.hana.stream("PointInTimeJoin", [join])
+    table = pa.concat_tables(pa.ipc.open_stream(base64.b64decode(it["ipc"])).read_all() for it in batches if "ipc" in it)
+    return table.column(table.num_columns - 1)[0].as_py()
 
 
 def put_by_each_api(client, group, **values):
@@ -121,9 +116,6 @@ def test_a_put_keeps_protected_features_in_both_stores(cluster, group):
     for client in (cluster.alice, cluster.rita, cluster.wes):
         for api, response in put_by_each_api(client, group):
             assert online(cluster, group) == {"city": api, "trips": "8", "salary": SALARY}, response
-        # Feast writes only to the online store.
-        assert is_in_doubt(client, group)
-        trust_online(cluster, group)
     for _ in range(2):
         cluster.alice.call("PutRecord", **put(group, at=LATER, trips=9), write_id=base64.b64encode(b"1" * 16).decode())
     assert online(cluster, group) == {"trips": "9", "salary": SALARY}
@@ -148,12 +140,8 @@ def test_a_forbidden_feature_cannot_be_written(cluster, group):
     assert "salary" in explained and "test/read-only" in explained
 
 
-def test_a_put_that_cannot_keep_a_feature_is_refused(cluster, group):
+def test_a_put_that_would_reveal_or_miss_a_protected_feature_is_refused(cluster, group):
     alice, invalid = cluster.alice, "INVALID_ARGUMENT"
-    assert TIME in refusal(alice, "PutRecord", invalid, **put(group, at=EARLIER))
-    assert "--merge" in refusal(alice, "PutRecord", **put(group), target_stores=["TARGET_STORE_OFFLINE"])
-    assert "time to live" in refusal(alice, "PutRecord", **put(group), ttl=HOUR)
-    assert "time to live" in refusal(alice, "UpdateRecord", **key(group), features=features(at=LATER), ttl=HOUR)
     long = "x" * 180_000
     assert "179200" in refusal(alice, "PutRecord", invalid, **put(group, city=long))
     assert "179200" in refusal(alice, "UpdateRecord", invalid, **key(group), features=features(city=long))
@@ -163,22 +151,15 @@ def test_a_put_that_cannot_keep_a_feature_is_refused(cluster, group):
     assert salaries(cluster, group) == [int(SALARY)] * 2
 
 
-def test_no_write_copies_a_protected_feature_into_the_future(cluster, group, tmp_path):
-    hana, alice, file = cluster.hana, cluster.alice, tmp_path / "rows.csv"
-    hana.call("PutRecord", **put(group, at=from_now(-100), salary=5), ttl=HOUR)
-    # Before and after the record's expiry.
-    for at in (from_now(600), from_now(7_200)):
-        for api, (_, text) in put_by_each_api(alice, group, at=at):
-            assert "in the future" in text, api
-        assert "in the future" in refusal(alice, "PutRecord", "INVALID_ARGUMENT", **put(group, id=2, at=at))
-        assert "in the future" in refusal(alice, "UpdateRecord", "INVALID_ARGUMENT", **key(group), features=features(at=at))
-        file.write_text(f"id,at,city\n1,{at},Porto\n")
-        for options in ([], ["--online"]):
-            assert "in the future" in alice.granary("load", group, file, "--merge", "city", *options, code=None)
-    assert online(cluster, group) == {"salary": "5"}
-    hana.call("PutRecord", **put(group, at=from_now(600), salary=6))
-    alice.call("UpdateRecord", **key(group), features=features(trips=1))
-    assert salaries(cluster, group) == [int(SALARY), 5, 6, 6]
+def test_no_put_changes_the_time_of_a_protected_feature(cluster, group):
+    hana, alice = cluster.hana, cluster.alice
+    alice.call("PutRecord", **put(group, at=EARLIER, trips=1))
+    alice.call("PutRecord", **put(group, at=LATER, trips=2), ttl=HOUR)
+    assert online(cluster, group) == {"salary": SALARY}
+    alice.call("PutRecord", **put(group, at=from_now(600), trips=3))
+    hana.call("PutRecord", **put(group, at=from_now(-100), salary=5))
+    assert online(cluster, group) == {"trips": "3", "salary": "5"}
+    assert [trained(cluster, group, at=at) for at in (EARLIER, LATER, from_now(900))] == [None, int(SALARY), 5]
 
 
 def test_a_put_brings_back_no_deleted_or_expired_value(cluster, group):
@@ -188,23 +169,14 @@ def test_a_put_brings_back_no_deleted_or_expired_value(cluster, group):
     hana.call("PutRecord", **put(group, id=3, salary=5))
     hana.call("DeleteRecord", feature_group=group, record_identifier="3", event_time=LATER, mode="DELETION_MODE_HARD")
     for id in (1, 2, 3):
-        # At this event time the history has a salary.
-        refusal(alice, "PutRecord", "INVALID_ARGUMENT", **put(group, id=id))
-        is_accepted = lambda: alice.status("PutRecord", **put(group, id=id, at=from_now(0), trips=1)) == "OK"
-        wait_until(is_accepted, 30, "a put after the removal of the record")
+        alice.call("PutRecord", **put(group, id=id, at=from_now(0), trips=1))
+        assert trained(cluster, group, id) is None
         assert online(cluster, group, id) == {"trips": "1"}
-    # A new default would let the record expire at once.
-    hana.call("PutRecord", **put(group, id=4, salary=5))
-    hana.call("UpdateFeatureGroup", name=group, online={"ttl": {"ttl": HOUR}})
-    alice.call("PutRecord", **put(group, id=4))
-    assert online(cluster, group, 4) == {"salary": "5"}
 
 
 @pytest.mark.parametrize("way", ["put", "load", "merge", "import"])
 def test_no_write_hides_a_value_that_only_the_history_has(cluster, group, tmp_path, way):
     hana, alice, file = cluster.hana, cluster.alice, tmp_path / "rows.parquet"
-    # The tag does not hold for what is written later.
-    trust_online(cluster, group)
     pq.write_table(pa.table({"id": [1, 2], "at": [TIME] * 2, "salary": [5, 5]}), file)
     if way == "put":
         for id in (1, 2):
@@ -214,31 +186,12 @@ def test_no_write_hides_a_value_that_only_the_history_has(cluster, group, tmp_pa
         hana.aws("s3").put_object(Bucket=bucket, Key=f"{path}/rows.parquet", Body=file.read_bytes())
         wait_until(lambda: 5 in salaries(cluster, group), 60, "the import")
     else:
-        hana.granary("load", group, file, *(["--merge", "salary"] if way == "merge" else []))
-    assert "this tag" in refusal(alice, "UpdateTags", feature_group=group, set={TRUST: from_now(60)})
-    assert all(is_in_doubt(alice, group, id=id, at=at) for id in (1, 2) for at in (TIME, LATER))
-    assert TRUST in refusal(alice, "UpdateRecord", "INVALID_ARGUMENT", **key(group), features=features(trips=1))
-    # A newer record helps only if the history has that record too.
-    alice.call("PutRecord", **put(group, at=LATER), target_stores=["TARGET_STORE_ONLINE"])
-    assert is_in_doubt(alice, group, at=LATER)
-    hana.call("PutRecord", **put(group, at=LATER, salary=6))
-    assert not is_in_doubt(alice, group, at=LATER)
-    assert salaries(cluster, group) == [int(SALARY), 5, 6, 6]
-    trust_online(cluster, group)
-    assert not is_in_doubt(alice, group, id=2, at=LATER)
-
-
-def test_no_put_hides_the_update_of_another_delta_writer_that_a_job_has_followed(cluster, group):
-    hana, alice = cluster.hana, cluster.alice
-    assert salaries(cluster, group) == [int(SALARY)]
-    (log,) = [log for log in cluster.directory.rglob("_delta_log") if f"offline-store/{group}-" in str(log)]
-    deltalake.DeltaTable(log.parent).update({"salary": "5"})
-    # Unless a scan comes first, this commit is the first to see the update.
-    hana.granary("offline", "retention", group, "36500d")
-    wait_until(lambda: is_in_doubt(alice, group, id=2), 60, "a scan")
-    assert is_in_doubt(alice, group, at=LATER) and salaries(cluster, group) == [5]
-    trust_online(cluster, group)
-    assert not is_in_doubt(alice, group, at=LATER)
+        hana.granary("load", group, file, "--no-online", *(["--merge", "salary"] if way == "merge" else []))
+    for id in (1, 2):
+        alice.call("PutRecord", **put(group, id=id, at=LATER))
+    alice.call("UpdateRecord", **key(group), features=features(trips=1))
+    assert [trained(cluster, group, id) for id in (1, 2)] == [5, 5]
+    assert [online(cluster, group, id).get("salary") for id in (1, 2)] == [SALARY, None]
 
 
 def test_a_revert_leaves_exactly_the_hard_deletes_that_stay(cluster, group, tmp_path):
@@ -269,24 +222,13 @@ def test_a_revert_leaves_exactly_the_hard_deletes_that_stay(cluster, group, tmp_
     hana.call("PutRecord", **put(group, id=10, at=at(7), salary=3))
     file.write_text("id,at,salary\n" + "".join(f"{id},{at(10)},7\n" for id in (2, 3, 4, 9, 10)))
     hana.granary("load", group, file, "--merge", "salary", "--online")
-    assert [id for id in range(2, 11) if is_in_doubt(cluster.alice, group, id=id, at=from_now(1))] == [6, 7, 8]
+    for id in range(2, 11):
+        cluster.alice.call("PutRecord", **put(group, id=id, at=from_now(0)))
     assert [online(cluster, group, id).get("salary") for id in (2, 3, 4, 5, 7, 9, 10)] == ["7", "7", "7", "7", "1", None, "7"]
 
 
-@pytest.mark.parametrize("value", ["yes", "2999-01-01T00:00:00Z"])
-def test_the_online_store_is_trusted_only_as_of_a_past_time(cluster, group, value):
-    hana = cluster.hana
-    hana.call("UpdateTags", feature_group=group, set={TRUST: TIME})
-    [file] = [it for it in hana.call("ExportDefinitions")["files"] if group in it["path"]]
-    plan = {"files": [file | {"sql": file["sql"].replace(TIME, value)}]}
-    requests = {"UpdateTags": {"feature_group": group, "set": {TRUST: value}}, "PlanDefinitions": plan, "ApplyDefinitions": plan,
-                "CreateFeatureGroup": definition(f"{group}_new", **{TRUST: value})}
-    for method, request in requests.items():
-        assert "not in the future" in refusal(hana, method, "INVALID_ARGUMENT", **request)
-
-
 @pytest.mark.parametrize("way", ["put", "delete"])
-def test_no_put_hides_a_value_that_an_offline_merge_has_copied(cluster, group, tmp_path, way):
+def test_no_merge_hides_a_late_event(cluster, group, tmp_path, way):
     file, between = tmp_path / "rows.csv", "2024-01-20T00:00:00Z"
     assert TIME < between < LATER
     file.write_text(f"id,at,city\n1,{LATER},Porto\n")
@@ -295,27 +237,9 @@ def test_no_put_hides_a_value_that_an_offline_merge_has_copied(cluster, group, t
         cluster.hana.call("PutRecord", **put(group, at=between, salary=2))
     else:
         cluster.hana.call("DeleteRecord", **key(group), event_time=between)
-    assert is_in_doubt(cluster.alice, group, at=from_now(0))
-    assert salaries(cluster, group) == [int(SALARY), int(SALARY), 2 if way == "put" else None]
-
-
-def test_puts_go_on_after_a_load_and_a_merge_into_both_stores(cluster, group, tmp_path):
-    file = tmp_path / "rows.csv"
-    file.write_text(f"id,at,salary\n1,{TIME},5\n2,{LATER},6\n")
-    cluster.hana.granary("load", group, file, "--online")
-    file.write_text(f"id,at,city\n1,{TIME},Porto\n")
-    cluster.alice.granary("load", group, file, "--merge", "city", "--online")
-    assert not any(is_in_doubt(cluster.alice, group, id=id, at=LATER) for id in (1, 2, 3))
-    assert salaries(cluster, group) == [int(SALARY), 5, 5, 5]
-
-
-def test_no_put_hides_a_value_that_a_delete_has_left_in_the_history(cluster, group):
-    hana = cluster.hana
-    hana.call("DeleteRecord", **key(group), event_time=TIME, target_stores=["TARGET_STORE_ONLINE"])
-    hana.call("PutRecord", **put(group, id=2, salary=5))
-    hana.call("DeleteRecord", feature_group=group, record_identifier="2", event_time=LATER, mode="DELETION_MODE_HARD")
-    hana.call("PutRecord", **put(group, id=2, at=EARLIER))
-    assert [is_in_doubt(cluster.alice, group, id=id) for id in (1, 2, 3)] == [True, True, False]
+    cluster.alice.call("PutRecord", **put(group, at=from_now(0)))
+    late = 2 if way == "put" else None
+    assert salaries(cluster, group) == [int(SALARY), late, late, late] and trained(cluster, group) == late
 
 
 def test_concurrent_puts_lose_no_change_of_a_hidden_feature(cluster, group):
@@ -342,11 +266,11 @@ def test_streams_and_large_batches_keep_features(cluster, group):
 def test_a_revert_finds_the_copies_of_a_bad_value(cluster, group):
     cluster.wes.call("PutRecord", **put(group, salary=1))
     cluster.alice.call("PutRecord", **put(group, at=LATER))
-    revert = {"feature_group": group, "written_until_us": 2**62, "principal": "wes", "apply": True, "with_updates": True}
+    revert = {"feature_group": group, "written_until_us": 2**62, "principal": "wes", "apply": True}
     assert "WriteFeature" in refusal(cluster.rita, "Revert", **revert)
     assert cluster.hana.job("Revert", **revert)["state"] == "JOB_STATE_SUCCEEDED"
     assert online(cluster, group)["salary"] == SALARY
-    assert not is_in_doubt(cluster.alice, group)
+    assert trained(cluster, group) == int(SALARY)
 
 
 @pytest.mark.parametrize("way", ["soft", "hard", "expired"])
@@ -355,9 +279,8 @@ def test_a_revert_finds_the_put_that_had_nothing_to_keep(cluster, group, way):
         cluster.wes.call("PutRecord", **put(group, at=LATER, salary=1), ttl=HOUR)
     else:
         cluster.wes.call("DeleteRecord", **key(group), event_time=LATER, mode=f"DELETION_MODE_{way.upper()}")
-    is_accepted = lambda: cluster.alice.status("PutRecord", **put(group, at=from_now(0), trips=1)) == "OK"
-    wait_until(is_accepted, 30, "a put after the removal of the record")
-    revert = {"feature_group": group, "written_until_us": 2**62, "principal": "wes", "apply": True, "with_updates": True}
+    cluster.alice.call("PutRecord", **put(group, at=from_now(0), trips=1))
+    revert = {"feature_group": group, "written_until_us": 2**62, "principal": "wes", "apply": True}
     assert cluster.hana.job("Revert", **revert)["state"] == "JOB_STATE_SUCCEEDED"
     assert online(cluster, group)["salary"] == SALARY
 
@@ -367,11 +290,7 @@ def test_only_a_merge_of_other_features_writes_the_history(cluster, group, tmp_p
     file.write_text(f"id,at,city\n1,{LATER},Porto\n")
     assert "unless it is a merge" in alice.granary("load", group, file, code=6)
     assert "WriteFeature" in refusal(alice, "PlanLoad", feature_group=group, load_id="a", merged_features=["salary"])
-    # The owner's next update would have the earlier event time.
-    for options in ([], ["--online"]):
-        assert "newer than their online records" in alice.granary("load", group, file, "--merge", "city", *options, code=None)
-    file.write_text(f"id,at,city\n1,{TIME},Porto\n")
-    alice.granary("load", group, file, "--merge", "city", "--online")
+    alice.granary("load", group, file, "--merge", "city")
     assert online(cluster, group) == {"city": "Porto", "trips": "7", "salary": SALARY}
     file.write_text(f"id,at,city\n1,{TIME},{'x' * 180_000}\n")
     assert "179200" in alice.granary("load", group, file, "--merge", "city", "--again", code=None)
@@ -397,8 +316,9 @@ def test_an_open_load_writes_no_feature_that_has_become_protected(cluster, merge
         finally:
             messages.put({"commit": True})
             messages.put(None)
-    assert f'{group}/salary' in alice.ended(job)["error"]["message"]
-    assert online(cluster, group) == {"salary": "5"} and salaries(cluster, group) == [5]
+    ended = alice.ended(job)
+    assert merged or f'{group}/salary' in ended["error"]["message"]
+    assert online(cluster, group)["salary"] == "5" and trained(cluster, group) == 5
 
 
 def test_a_merge_changes_no_protected_feature_of_an_online_record(cluster, group, tmp_path):
@@ -408,7 +328,7 @@ def test_a_merge_changes_no_protected_feature_of_an_online_record(cluster, group
     hana.call("PutRecord", **put(group, id=2), **offline)
     for id in (1, 2):
         file.write_text(f"id,at,city\n{id},{TIME},Porto\n")
-        assert "history differs" in cluster.alice.granary("load", group, file, "--merge", "city", "--online", code=None)
+        cluster.alice.granary("load", group, file, "--merge", "city")
         assert online(cluster, group, id)["salary"] == SALARY
     # A record that is deleted, has expired or is new has nothing to lose.
     hana.call("DeleteRecord", **key(group), event_time=LATER)
@@ -418,22 +338,12 @@ def test_a_merge_changes_no_protected_feature_of_an_online_record(cluster, group
     assert [online(cluster, group, id) for id in (1, 3, 4)] == [{"city": "Porto"}] * 3
 
 
-def test_a_merge_undoes_no_online_only_hard_delete_that_an_older_one_has_followed(cluster, group, tmp_path):
-    hana, file = cluster.hana, tmp_path / "rows.csv"
-
-    def delete(id, at, **options):
-        hana.call("DeleteRecord", feature_group=group, record_identifier=str(id), event_time=at, mode="DELETION_MODE_HARD", **options)
-
-    # The delete that removes this put is neither the newest nor the last one of its record.
-    delete(2, "2024-01-20T00:00:00Z", target_stores=["TARGET_STORE_ONLINE"])
-    hana.call("PutRecord", **put(group, id=2, salary=5))
-    for id in (1, 2):
-        delete(id, TIME, target_stores=["TARGET_STORE_ONLINE"])
-        delete(id, EARLIER)
-        file.write_text(f"id,at,city\n{id},{LATER},Porto\n")
-        assert "would undo" in cluster.alice.granary("load", group, file, "--merge", "city", "--online", code=None)
-    hana.call("PutRecord", **put(group, id=2, at=EARLIER))
-    assert "would undo" in hana.granary("load", group, file, "--merge", "city", "--online", code=None)
+def test_a_merge_brings_back_nothing_that_only_the_online_store_has_deleted(cluster, group, tmp_path):
+    file, only = tmp_path / "rows.csv", {"mode": "DELETION_MODE_HARD", "target_stores": ["TARGET_STORE_ONLINE"]}
+    cluster.hana.call("DeleteRecord", **key(group), event_time=TIME, **only)
+    file.write_text(f"id,at,city\n1,{LATER},Porto\n")
+    cluster.alice.granary("load", group, file, "--merge", "city")
+    assert online(cluster, group) == {"city": "Porto"}
 
 
 def test_expectations_need_the_rights_on_their_features(cluster, group):

@@ -154,7 +154,7 @@ def test_what_was_known_then_has_a_put_that_races_a_revert_from_when_it_was_serv
     assert sorted(online(cluster, name, raced)) == [trips - 1, trips]
 
 
-def test_an_update_that_has_copied_a_bad_value_is_reported_and_taken_back_on_request(cluster, name):
+def test_an_update_stays_and_loses_its_copy_of_a_bad_value(cluster, name):
     good, records = cluster.good, (1, 2)
     good.call("CreateFeatureGroup", **definition(name))
     for record in records:
@@ -169,12 +169,9 @@ def test_an_update_that_has_copied_a_bad_value_is_reported_and_taken_back_on_req
         good.call("UpdateRecord", feature_group=name, record_identifier="1",
                   features=[{"name": "at", "value": {"text": day(time)}}])
 
-    partial = revert(cluster, name, since, "--by=job", "--apply", code=8)
-    assert (partial["dependent_updates"], partial["unrestored_examples"]) == (2, ["1"])
-    assert (online(cluster, name, records), trained(cluster, name, records, [2, 4])) == ([666, 10], [[666, 666], [10, 10]])
-    assert revert(cluster, name, since, "--by=job", "--apply", "--with-updates")["unrestored_records"] == 0
+    assert revert(cluster, name, since, "--by=job", "--apply")["unrestored_records"] == 0
     assert (online(cluster, name, records), trained(cluster, name, records, [2, 4])) == ([10, 10], [[10, 10], [10, 10]])
-    assert revert(cluster, name, since, "--by=job", "--apply")["dependent_updates"] == 0
+    assert revert(cluster, name, since, "--by=job", "--apply")["puts"] == 0
 
 
 def test_a_bad_load_is_taken_back_only_in_the_history(cluster, name, tmp_path):
@@ -182,7 +179,7 @@ def test_a_bad_load_is_taken_back_only_in_the_history(cluster, name, tmp_path):
     for trips, time in [(10, 1), (666, 2)]:
         since = now()
         (tmp_path / "rows.csv").write_text(f"id,at,trips\n1,{day(time)},{trips}\n")
-        cluster.history.granary("load", name, tmp_path / "rows.csv")
+        cluster.history.granary("load", name, tmp_path / "rows.csv", "--no-online")
     assert revert(cluster, name, since, "--apply")["puts"] == 1
     assert (online(cluster, name, [1]), trained(cluster, name, [1], [2])) == ([None], [[10]])
 

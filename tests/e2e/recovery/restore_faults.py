@@ -28,9 +28,6 @@ from source_commands import Commands, source
 from source_producer import DEFINITIONS, Producer
 
 LOST_SECONDS_MAX = 10
-TRUST = "granary_trust_online_as_of"
-HIDDEN_TRIPS = """permit (principal, action, resource);
-forbid (principal == User::"bob", action, resource is Feature) when { resource.name == "trips" };"""
 LATE_CLOCK = """
 #include <sys/syscall.h>
 #include <time.h>
@@ -431,49 +428,6 @@ def test_a_clone_completes_a_running_load_and_says_so(sites):
     assert "UNFINISHED: a load of people" in result["plan"]["notes"][0] and result["proof"]["restored"]["cells"] < len(keys)
     clone.with_keys_of(old).serve()
     wait_until(lambda: clone.values(PEOPLE, keys) == dict.fromkeys(keys, 7), PATIENCE, "the load is taken over", pause=2)
-
-
-def is_in_doubt(site, key):
-    """Puts a record as bob, and returns whether that is refused because the two stores may differ in `trips`."""
-    request = person(PEOPLE, id=key, at=Ledger.event_time(30))
-    request["record"] = [it for it in request["record"] if it["name"] != "trips"]
-    status, message = site.router.client(site.bob).outcome("PutRecord", **request)
-    assert status == "OK" or TRUST in message, message
-    return status != "OK"
-
-
-def test_a_clone_does_not_trust_a_later_repair(sites):
-    """The tag is set after the clone's moment, but its value is before that moment."""
-    old, clone = sites("old").create(), sites("clone", lake="staging").await_restore()
-    old.call("PutPolicy", name="test", text=HIDDEN_TRIPS)
-    old.call("PutRecord", **person(PEOPLE, trips=1))
-    newer = person(PEOPLE, trips=2, at=Ledger.event_time(10))
-    old.call("PutRecord", **newer, target_stores=["TARGET_STORE_OFFLINE"])
-    as_of = time_text(time.time())
-    old.wait_for_backup()
-    moment = time_text(time.time())
-    old.call("PutRecord", **newer)
-    old.call("UpdateTags", feature_group=PEOPLE, set={TRUST: as_of})
-    assert not is_in_doubt(old, 1)
-    old.wait_for_backup()
-    kill(*old.processes)
-    [note] = clone.restore("--yes", f"--clone={old.lake.as_uri()}", f"--at={moment}")["plan"]["notes"]
-    assert TRUST in note and clone.serve().values(PEOPLE, [1]) == {1: 1}
-    assert is_in_doubt(clone, 1) and sorted(clone.events(PEOPLE)) == [(1, 1), (1, 2)]
-
-
-def test_a_clone_counts_a_load_that_has_ended_later_as_unfinished(sites):
-    old, clone, keys = sites("old").create(), sites("clone", lake="staging").await_restore(), range(200)
-    old.call("PutPolicy", name="test", text=HIDDEN_TRIPS)
-    old.wait_for_backup()
-    start_slow_load(old, PEOPLE, keys, 40)
-    moment = time_text(time.time())
-    wait_until(lambda: not is_in_doubt(old, -1), PATIENCE, "the load has ended", pause=0.2)
-    old.wait_for_backup()
-    kill(*old.processes)
-    clone.restore("--yes", f"--clone={old.lake.as_uri()}", f"--at={moment}", "--accept-unfinished-jobs")
-    missing = set(keys) - clone.serve().values(PEOPLE, keys).keys()
-    assert is_in_doubt(clone, min(missing)) and sorted(clone.events(PEOPLE)) == [(key, 7) for key in keys]
 
 
 def test_a_clone_right_after_a_load_has_that_load(sites, ledger):

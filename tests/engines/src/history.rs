@@ -2,9 +2,9 @@
 
 use bytes::Bytes;
 use granary_proto::internal::shard_command::Command;
+use granary_proto::internal::write::{Delete, Kind, Put};
 use granary_proto::internal::{
     LoadPiece, LoadedRow, OpenSlots, RecordKey, SealSegment, ShardCommand, StreamId, TrimChangeLog, Write, WriteBatch,
-    WriteKind,
 };
 use prost::Message;
 use rand::rngs::StdRng;
@@ -72,9 +72,8 @@ fn batch(index: u64) -> WriteBatch {
 
 fn write(index: u64, number: u32, rng: &mut StdRng) -> Write {
     let kind = match rng.random_range(0..60) {
-        0 => WriteKind::HardDelete,
-        1..3 => WriteKind::SoftDelete,
-        _ => WriteKind::Put,
+        choice @ 0..3 => Kind::Delete(Delete { is_hard: choice == 0 }),
+        _ => Kind::Put(Put {}),
     };
     let record = rng.random_range(0..RECORDS);
     // Some event times are late, and such writes change nothing.
@@ -89,7 +88,7 @@ fn write(index: u64, number: u32, rng: &mut StdRng) -> Write {
         event_seconds,
         online: true,
         offline: index.is_multiple_of(20) && number == 0,
-        kind: kind.into(),
+        kind: Some(kind),
         row: Bytes::from(format!("{index}:{number};").into_bytes().repeat(len / 8)),
         ..Write::default()
     }

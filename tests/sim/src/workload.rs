@@ -223,7 +223,7 @@ impl ClientTask {
         let change = Change::Update { value };
         let call = WriteCall { key: Key::new(group, key), change, event_time, write_id: hex(id) };
         let router = self.router.clone();
-        self.write(id, call, || router.update_record(command.clone())).await;
+        self.write(id, call, || router.renew_record(command.clone())).await;
     }
 
     /// Lists a group in pages of two records. For the checkers this is a linearizable read of every key.

@@ -52,15 +52,14 @@ pub(super) struct Push<'a> {
     pub(super) push_source_name: Text<'a>,
     #[serde(borrow)]
     pub(super) df: Columns<'a>,
-    #[serde(default)]
-    pub(super) to: PushTo,
+    /// By default all stores of each group.
+    pub(super) to: Option<PushTo>,
 }
 
 /// The stores that a push writes to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum PushTo {
-    #[default]
     Online,
     Offline,
     OnlineAndOffline,

@@ -29,17 +29,17 @@ pub(super) async fn to_online_store(router: &Router, request: WriteToOnlineStore
     let group =
         router.look_up(|catalog| catalog.group(name).cloned().ok_or_else(|| FeastError::no_feature_view(name))).await?;
     router.caller().authorize(Action::PutRecord, Resource::Group(&group))?;
-    let targets = Targets { online: true, offline: false };
+    let targets = Some(Targets { online: true, offline: false });
     put(router, records(router, &group, &request.df, targets)?).await?;
     Ok(Bytes::from_static(b"null"))
 }
 
 pub(super) async fn push(router: &Router, request: Push<'_>) -> Result<Bytes, FeastError> {
-    let targets = match request.to {
+    let targets = request.to.map(|to| match to {
         PushTo::Online => Targets { online: true, offline: false },
         PushTo::Offline => Targets { online: false, offline: true },
         PushTo::OnlineAndOffline => Targets { online: true, offline: true },
-    };
+    });
     let name = &*request.push_source_name.0;
     let mut commands = Vec::new();
     for group in router.look_up(|catalog| groups_of_push_source(catalog, name)).await? {
@@ -92,7 +92,7 @@ fn records(
     router: &Router,
     group: &Arc<FeatureGroup>,
     frame: &Columns<'_>,
-    targets: Targets,
+    targets: Option<Targets>,
 ) -> Result<Vec<PutCommand>, Error> {
     let rows = frame.rows().ok_or_else(|| Error::invalid("all columns need equally many values"))?;
     if rows == 0 {
@@ -104,7 +104,7 @@ fn records(
         Record::parse(group, values.iter().cloned(), None)
             .map_err(|error| Error::new(error.kind, format!("row {row}: {}", error.message)))?;
         let group = group.name.clone();
-        Ok(PutCommand { group, values, targets: Some(targets), ttl: None, write_id: None, timeout: None })
+        Ok(PutCommand { group, values, targets, ttl: None, write_id: None, timeout: None })
     };
     (0..rows).map(record).collect()
 }

@@ -55,6 +55,7 @@ pub(super) async fn put_records(
     let command = PutRecordsCommand {
         group: group.clone(),
         columns,
+        merge: request.merge,
         targets: messages::parse_targets(&request.target_stores)?,
         ttl: request.ttl.as_ref().map(ttl_from_wire).transpose()?,
         write_id: messages::parse_write_id(&request.write_id)?,

@@ -35,7 +35,7 @@ impl SageMakerApi<'_> {
             .await
             .map_err(|error| AwsError::from_error(ERRORS, error))?;
         check_storage(&group)?;
-        self.router.update_record(command).await.map_err(|error| AwsError::from_error(ERRORS, error))?;
+        self.router.renew_record(command).await.map_err(|error| AwsError::from_error(ERRORS, error))?;
         Ok(Bytes::new())
     }
 }

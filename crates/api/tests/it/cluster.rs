@@ -13,6 +13,7 @@ use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::meta_server::{Meta, MetaServer};
 use granary_proto::internal::row_result::Status as RowStatus;
 use granary_proto::internal::shard_server::{Shard, ShardServer};
+use granary_proto::internal::write::{Delete, Kind};
 use granary_proto::internal::write_outcome::Status as Outcome;
 use granary_proto::internal::{self, shard_list_response, shard_read_response, shard_write_response};
 use granary_proto::v1;
@@ -270,7 +271,7 @@ impl Store {
             return outcome(Outcome::Duplicate);
         }
         let key = (write.feature_group, write.record.clone());
-        if write.kind() == internal::WriteKind::HardDelete {
+        if matches!(write.kind, Some(Kind::Delete(Delete { is_hard: true }))) {
             self.rows.remove(&key);
             return outcome(Outcome::Applied);
         }
@@ -291,7 +292,7 @@ impl Store {
         let after = request.after.as_ref().map(|after| (after.slot, after.record.clone()));
         let slots: HashSet<u32> = request.slots.iter().flat_map(|owned| &owned.slots).copied().collect();
         let here = self.rows.values().filter(|write| write.feature_group == request.feature_group);
-        let live = here.filter(|write| write.kind() == internal::WriteKind::Put && slots.contains(&write.slot));
+        let live = here.filter(|write| matches!(write.kind, Some(Kind::Put(_))) && slots.contains(&write.slot));
         let mut places: Vec<_> = live.map(|write| (write.slot, write.record.clone())).collect();
         places.retain(|place| Some(place) > after.as_ref());
         places.sort_unstable();
@@ -308,7 +309,7 @@ impl Store {
 
     fn read(&self, key: &internal::RecordKey, ordinals: &[u32]) -> internal::RowResult {
         let found = self.rows.get(&(key.feature_group, key.record.clone()));
-        let Some(write) = found.filter(|write| write.kind() == internal::WriteKind::Put) else {
+        let Some(write) = found.filter(|write| matches!(write.kind, Some(Kind::Put(_)))) else {
             return internal::RowResult { status: RowStatus::NotFound.into(), ..Default::default() };
         };
         let ordinals: Vec<_> =

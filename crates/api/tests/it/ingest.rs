@@ -103,7 +103,7 @@ async fn writes_of_a_record_keep_their_order_when_the_first_is_retried() {
     outcomes.iter().for_each(|some| add(&mut numbers, some));
     assert!(numbers.into_iter().eq(0..4));
     let sent: Vec<_> = cluster.writes().iter().flat_map(|request| request.writes.clone()).collect();
-    let mut kinds: Vec<_> = sent.iter().map(|write| (write.event_seconds, write.kind)).collect();
+    let mut kinds: Vec<_> = sent.iter().map(|write| (write.event_seconds, &write.kind)).collect();
     kinds.dedup();
     assert_eq!(kinds.len(), 3, "puts, then the delete, then the older put: {kinds:?}");
     let found = router.get(get("1")).await.expect("read").expect("it was put");

@@ -7,7 +7,9 @@ use granary_proto::internal::{CreateGroup, DeleteGroup, DropGroup};
 use granary_proto::v1;
 use granary_types::composite_key::RECORD_KEY;
 use granary_types::computed::without_version;
+use granary_types::feature_group::TAG_COUNT_MAX;
 use granary_types::feature_group::WRITTEN_AT;
+use granary_types::horizon::{HORIZON_TAG, UNDECIDED};
 use granary_types::names::{check_no_other_case, check_one_case, fold_case};
 use granary_types::{Error, ErrorKind, FeatureGroup, FeatureGroupId, FeatureGroupStatus, OfflineConfig, Subject};
 use prost::Message;
@@ -97,7 +99,6 @@ impl CatalogState {
                 self.groups.remove(&group.id);
                 if let Some(warehouse) = &mut self.warehouse {
                     warehouse.witnesses.remove(&group.id);
-                    warehouse.offline_only_rows.remove(&group.id);
                 }
             }
             (status, _) => {
@@ -148,6 +149,18 @@ impl CatalogState {
             ));
         }
         Ok(())
+    }
+
+    /// Lets the groups from before an upgrade take rows from the future, until a process has looked whether they have any.
+    pub(super) fn await_horizons(&mut self) {
+        let takes_puts = |it: &FeatureGroup| {
+            it.status == FeatureGroupStatus::Created && it.check_not_view("").is_ok() && !it.uses_write_time
+        };
+        for group in self.groups.clone().into_values().filter(|it| takes_puts(it) && it.tags.len() < TAG_COUNT_MAX) {
+            let mut group = FeatureGroup::clone(&group);
+            group.tags.entry(HORIZON_TAG.to_owned()).or_insert_with(|| UNDECIDED.to_owned());
+            self.insert_group(Arc::new(group));
+        }
     }
 
     /// Inserts a group and replaces the one with the same id, if there is one.

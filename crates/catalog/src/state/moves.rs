@@ -11,8 +11,8 @@ use granary_types::mutants::{Mutant, is_planted};
 use granary_types::{Error, ErrorKind, NodeId, ShardId};
 
 use crate::{
-    CLUSTER_VERSION, CatalogState, DENY_BY_DEFAULT_VERSION, FOUNDING_NODE_MAX, GROWTH_AND_RELAY_VERSION, ReplicaEntry,
-    ReplicaMove,
+    CLUSTER_VERSION, CatalogState, DENY_BY_DEFAULT_VERSION, FOUNDING_NODE_MAX, GROWTH_AND_RELAY_VERSION,
+    HORIZON_VERSION, ReplicaEntry, ReplicaMove,
 };
 
 /// Whether this build may apply the change, and the entries that follow it.
@@ -48,6 +48,11 @@ impl CatalogState {
             if command.version >= DENY_BY_DEFAULT_VERSION {
                 Arc::make_mut(&mut self.policies).inherit(index, &[]);
             }
+        }
+        if self.membership.is_formed()
+            && (self.membership.cluster_version..command.version).contains(&(HORIZON_VERSION - 1))
+        {
+            self.await_horizons();
         }
         self.membership.cluster_version = self.membership.cluster_version.max(command.version);
     }

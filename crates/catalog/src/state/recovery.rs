@@ -86,7 +86,11 @@ impl CatalogState {
     /// The nodes of this state, with everything else from `source`.
     fn with_definitions_of(&self, index: u64, source: &Catalog, shards: u32) -> Result<Self, Error> {
         self.view().check_restorable()?;
-        let (source, table) = (Self::from_wire(source)?, first_table(shards)?);
+        let (mut source, table) = (Self::from_wire(source)?, first_table(shards)?);
+        if (source.membership.cluster_version..self.membership.cluster_version).contains(&(crate::HORIZON_VERSION - 1))
+        {
+            source.await_horizons();
+        }
         Ok(Self {
             cluster: self.cluster,
             nodes: self.nodes.clone(),

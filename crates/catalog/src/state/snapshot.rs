@@ -77,11 +77,7 @@ impl CatalogState {
             token: wire.warehouse_token,
             witnesses: wire.table_witnesses.iter().map(witness_from_wire).collect(),
             training_sets: wire.training_sets.clone(),
-            offline_only_rows: BTreeMap::new(),
         });
-        if let Some(warehouse) = &mut state.warehouse {
-            wire.offline_only_rows.iter().for_each(|rows| warehouse.add_offline_only_rows(*rows));
-        }
         state.definitions = DefinitionsVersion {
             index: wire.definitions_version,
             last_batch: wire.last_batch,
@@ -158,13 +154,6 @@ impl CatalogView {
             warehouse: self.warehouse.as_ref().map(|it| it.location.clone()).unwrap_or_default(),
             warehouse_token: self.warehouse.as_ref().map_or(0, |it| it.token),
             table_witnesses: self.warehouse.iter().flat_map(|it| &it.witnesses).map(witness_to_wire).collect(),
-            offline_only_rows: self
-                .warehouse
-                .iter()
-                .flat_map(|it| it.offline_only_rows.values())
-                .flatten()
-                .copied()
-                .collect(),
             training_sets: self.warehouse.as_ref().map(|it| it.training_sets.clone()).unwrap_or_default(),
         }
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use granary_proto::convert::feature_group_from_wire;
 use granary_proto::internal::SetWarehouse;
 use granary_proto::v1;
-use granary_types::{Error, FeatureGroup, FeatureGroupId, FeatureGroupStatus};
+use granary_types::{Error, FeatureGroup, FeatureGroupStatus};
 use prost::Message;
 
 use crate::CatalogState;
@@ -27,17 +27,6 @@ impl CatalogState {
             if self.groups.contains_key(&group) {
                 warehouse.witnesses.entry(group).and_modify(|known| *known = witness.max(*known)).or_insert(witness);
             }
-        }
-        if let Some(rows) = command.offline_only_rows
-            && self.groups.contains_key(&FeatureGroupId(rows.feature_group))
-        {
-            warehouse.add_offline_only_rows(rows);
-        }
-        if command.settled_load.is_some() {
-            warehouse.offline_only_rows.retain(|_, entries| {
-                entries.retain(|rows| rows.load != command.settled_load);
-                !entries.is_empty()
-            });
         }
         warehouse.training_sets.extend(command.training_sets.clone());
         while warehouse.training_sets.len() > TRAINING_SETS_MAX

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use granary_catalog::{CatalogState, UnknownCommand, check_new};
 use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::meta_reply::Result as Outcome;
-use granary_proto::internal::{Catalog, CreateGroup, DropGroup, MetaCommand, OfflineOnlyRows, SetWarehouse};
+use granary_proto::internal::{Catalog, CreateGroup, DropGroup, MetaCommand, SetWarehouse};
 use granary_proto::v1;
 use granary_types::{Epoch, FeatureGroupId, FeatureGroupStatus, NodeId};
 
@@ -153,27 +153,6 @@ fn the_oldest_names_of_training_sets_are_forgotten_first() {
     let restarted = CatalogState::from_wire(&meta.state.to_wire()).expect("a snapshot");
     let sets = restarted.view().warehouse.expect("a warehouse").training_sets;
     assert_eq!((sets.len(), sets.values().min()), (2_000, Some(&1)));
-}
-
-#[test]
-fn offline_only_rows_stay_covered_by_few_entries_until_their_load_is_settled() {
-    let (mut meta, id) = (Meta::new(), FeatureGroupId(1));
-    let set =
-        |change| Command::SetWarehouse(SetWarehouse { location: "a".to_owned(), previous: "a".to_owned(), ..change });
-    meta.create(create_at(online("a"), NOW_MS)).expect("the name is free");
-    for n in 1..=40_u32 {
-        let (load, newest_event_us, written_at_us) = (Some(u64::from(n)), i64::from(100 - n), i64::from(n));
-        let rows = OfflineOnlyRows { feature_group: id.0, load, newest_event_us, written_at_us };
-        meta.apply(set(SetWarehouse { offline_only_rows: Some(rows), ..SetWarehouse::default() })).expect("is valid");
-    }
-    for load in [25, 40] {
-        meta.apply(set(SetWarehouse { settled_load: Some(load), ..SetWarehouse::default() })).expect("is valid");
-    }
-    let restarted = CatalogState::from_wire(&meta.state.to_wire()).expect("a snapshot");
-    let warehouse = restarted.view().warehouse.expect("a warehouse");
-    assert_eq!(warehouse.offline_only_rows[&id].len(), 15);
-    let newest = [0, 24, 38, 39].map(|after_us| warehouse.newest_offline_only_us(id, after_us));
-    assert_eq!(newest, [Some(99), Some(99), Some(61), None]);
 }
 
 #[test]

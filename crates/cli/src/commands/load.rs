@@ -39,9 +39,9 @@ all rows.
 
 Examples:
   granary load users history/2025.parquet history/2026.parquet
-  granary load users s3://lake/export/users/ --online --records-per-second 20000
+  granary load users s3://lake/export/users/ --records-per-second 20000
   granary load users good.parquet --again
-  granary load users scores.parquet --merge score --online
+  granary load users scores.parquet --merge score
   granary load payments s3://lake/payments_delta --select 'card, ts AS at, cents / 100.0 AS amount' --where 'cents > 0'")]
 pub(crate) struct LoadArgs {
     /// Name of the feature group
@@ -49,13 +49,16 @@ pub(crate) struct LoadArgs {
     /// Files of Parquet, Arrow, CSV or JSON lines, directories with such files, or Delta tables; local, or s3:// URLs
     #[arg(required = true)]
     files: Vec<PathBuf>,
-    /// Also make the newest row of each record its online value, unless the record has a later event time
+    /// Fail unless the rows reach the online store. By default they do if the group has one
     #[arg(long)]
     online: bool,
+    /// Load into the history alone, so that no served value changes
+    #[arg(long, conflicts_with = "online")]
+    no_online: bool,
     /// Most records that the online store gets in a second [default: no limit]
-    #[arg(long, value_name = "COUNT", requires = "online", value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "COUNT", conflicts_with = "no_online", value_parser = clap::value_parser!(u32).range(1..))]
     records_per_second: Option<u32>,
-    /// The rows hold only these features; each row gets the others from the row that stood at its event time
+    /// The rows are patches: they set only these features
     #[arg(long, value_name = "FEATURES", value_delimiter = ',')]
     merge: Vec<String>,
     /// Select list in SQL that chooses, renames or computes the features from the columns of a row
@@ -94,7 +97,7 @@ pub(super) async fn run(context: &Context, args: LoadArgs, config: &Config, runt
     let options = LoadOptions {
         feature_group: args.group,
         load_id: args.id.unwrap_or_else(|| format!("{:032x}", runtime.random_id())),
-        online: args.online,
+        online: (args.online || args.no_online).then_some(args.online),
         records_per_second: args.records_per_second.unwrap_or(0),
         again: args.again,
         select: args.select.unwrap_or_default(),

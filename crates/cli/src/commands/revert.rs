@@ -28,9 +28,6 @@ pub(crate) struct RevertArgs {
     /// Only the events that this principal has written
     #[arg(long, value_name = "PRINCIPAL", value_parser = clap::builder::NonEmptyStringValueParser::new())]
     by: Option<String>,
-    /// Also take back the updates that have copied values of these events. Without this, their records are not restored
-    #[arg(long)]
-    with_updates: bool,
     /// Write the changes. Without this, they are only shown
     #[arg(long)]
     apply: bool,
@@ -45,7 +42,6 @@ pub(super) async fn run(context: &Context, args: RevertArgs, runtime: &Runtime) 
         written_until_us: args.written_between[1].micros(runtime),
         principal: args.by.unwrap_or_default(),
         apply: args.apply,
-        with_updates: args.with_updates,
     };
     let started = context.client.jobs.clone().revert(request).await;
     let Some(Outcome::Revert(response)) = outcome_of(context, started, args.job).await? else { return Ok(()) };
@@ -101,17 +97,15 @@ pub(super) fn to_text(response: &RevertResponse) -> String {
 }
 
 fn unrestored_text(response: &RevertResponse) -> String {
-    let RevertResponse { dependent_updates, unrestored_records, unrestored_examples, with_updates, .. } = response;
+    let RevertResponse { dependent_updates, unrestored_records, unrestored_examples, .. } = response;
     let mut text = String::new();
     if *dependent_updates > 0 {
-        let outcome =
-            if *with_updates { "They are taken back too." } else { "Add --with-updates to take them back too." };
-        text += &format!("\nlater updates that have copied values of these events: {dependent_updates}. {outcome}\n");
+        text += &format!(
+            "\nupdates that have copied values of these events, and keep only their own: {dependent_updates}\n"
+        );
     }
     if *unrestored_records > 0 {
-        let reason = if *dependent_updates > 0 && !with_updates {
-            "have such updates"
-        } else if response.online_only_records > 0 {
+        let reason = if response.online_only_records > 0 {
             "have a later write to the online store alone, which may have copied the bad values or hide good ones"
         } else {
             "are being written to"

@@ -1,6 +1,7 @@
 //! Writes the rows of a query or a training set: to the terminal, to redirected output, or to files.
 
 mod convert;
+mod csv;
 mod result_file;
 mod result_format;
 
@@ -24,7 +25,6 @@ use crate::progress::{Progress, Step};
 pub(super) use convert::for_text;
 use convert::{for_json, with_interval_texts, with_unique_names};
 use result_file::ResultFile;
-use result_format::csv_format;
 
 // Where the rows go. A doc comment would replace the command's help.
 #[derive(Debug, Clone, Args)]
@@ -140,10 +140,7 @@ async fn print_csv(context: &Context, stream: RowStream) -> anyhow::Result<()> {
 }
 
 pub(super) fn csv_lines(batch: &RecordBatch, with_header: bool) -> anyhow::Result<String> {
-    let batch = for_text(batch)?;
-    let mut writer = csv_format(batch.schema_ref())?.with_header(with_header).build(Vec::new());
-    writer.write(&batch).context("write rows as CSV")?;
-    Ok(String::from_utf8(writer.into_inner())?)
+    csv::lines(&for_text(batch)?, with_header)
 }
 
 /// One JSON object for each row.

@@ -17,8 +17,8 @@ use granary_proto::convert::{cluster_to_wire, feature_group_to_wire, stream_from
 use granary_proto::internal::acknowledge_response::Result as Acknowledged;
 use granary_proto::internal::change_log_server::{ChangeLog, ChangeLogServer};
 use granary_proto::internal::{
-    AcknowledgeRequest, AcknowledgeResponse, Catalog, ChangeEvent, Node, NotLeader, ReadSegmentsRequest,
-    ReadSegmentsResponse, ReplicaInfo, Segment, ShardInfo, TrimmedGroup, Write,
+    AcknowledgeRequest, AcknowledgeResponse, Catalog, ChangeEvent, LoggedWrite, Node, NotLeader, ReadSegmentsRequest,
+    ReadSegmentsResponse, ReplicaInfo, Segment, ShardInfo, TrimmedGroup,
 };
 use granary_runtime::Runtime;
 use granary_test_object_store::FaultyStore;
@@ -197,7 +197,7 @@ impl Cluster {
         let mut logs = self.logs.lock();
         let log = logs.get_mut(&shard).expect("a shard");
         log.last += 1;
-        let write = Write {
+        let write = LoggedWrite {
             id: u128_to_wire(u128::from(log.last)),
             slot: 0,
             epoch: 1,
@@ -208,7 +208,7 @@ impl Cluster {
             online: true,
             offline: true,
             row: granary_row::encode(&record, group.schema.version),
-            ..Write::default()
+            ..LoggedWrite::default()
         };
         log.open.push(ChangeEvent { sequence: log.last, stamp: 1_000 + log.last, write: Some(write) });
         self.events.lock().push((shard, log.last, group.id));

@@ -86,10 +86,7 @@ fn value_of(group: &FeatureGroup, feature: &Feature, text: String, zone: LocalZo
         // Not for identifiers: as the key of a read, such a word finds no number.
         "true" | "True" | "TRUE" if is_number => "1".into(),
         "false" | "False" | "FALSE" if is_number => "0".into(),
-        _ if matches!(feature.kind, FeatureType::Integral | FeatureType::Boolean) => {
-            without_zero_fraction(&text).into()
-        }
-        _ => text.into(),
+        _ => without_zero_fractions(feature, text.into()),
     }))
 }
 
@@ -103,17 +100,24 @@ fn time_of(feature: &Feature, text: String, zone: LocalZone) -> Result<String, E
 
 fn list_of(feature: &Feature, texts: Vec<String>, zone: LocalZone) -> Result<RawValue, Error> {
     if feature.kind != FeatureType::Timestamp {
-        return Ok(texts.into());
+        return Ok(without_zero_fractions(feature, texts.into()));
     }
     texts.into_iter().map(|text| time_of(feature, text, zone)).collect::<Result<_, _>>().map(RawValue::List)
 }
 
 /// Data frames write the integer 7 as `7.0` if its column has missing values.
-fn without_zero_fraction(text: &str) -> &str {
-    match text.split_once('.') {
-        Some((whole, zeros)) if !zeros.is_empty() && zeros.bytes().all(|digit| digit == b'0') => whole,
-        _ => text,
+pub fn without_zero_fractions(feature: &Feature, mut value: RawValue) -> RawValue {
+    let texts = match &mut value {
+        _ if !matches!(feature.kind, FeatureType::Integral | FeatureType::Boolean) => &mut [][..],
+        RawValue::Text(text) => std::slice::from_mut(text),
+        RawValue::List(texts) => &mut texts[..],
+        _ => &mut [][..],
+    };
+    for text in texts {
+        let parts = text.split_once('.').filter(|(_, zeros)| !zeros.is_empty() && zeros.bytes().all(|it| it == b'0'));
+        text.truncate(parts.map_or(text.len(), |(whole, _)| whole.len()));
     }
+    value
 }
 
 /// Converts one value for a feature; `None` for no value, which NaN is too. Times without a zone are in `zone`.

@@ -265,11 +265,7 @@ fn scalar_text(json: &str) -> Option<String> {
     match json.as_bytes().first()? {
         b'"' => serde_json::from_str(json).ok(),
         b'n' | b'[' | b'{' => None,
-        // Data frames write integers as 7.0 if the column has missing values.
-        _ => match exact_double(json).filter(|_| json.contains(['.', 'e', 'E'])) {
-            Some(number) => Some(NumberText::default().fraction(number).to_owned()),
-            None => Some(json.to_owned()),
-        },
+        _ => Some(json.to_owned()),
     }
 }
 

@@ -4,6 +4,7 @@
 //! wrap around to 1816. And old writers count early days by the Julian calendar, so these would be off by some days.
 
 use std::fs::File;
+use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 
 use arrow::array::{Array, ArrayRef, AsArray, RecordBatch, make_array};
@@ -19,6 +20,8 @@ use parquet::arrow::arrow_reader::{
 use parquet::arrow::{ARROW_SCHEMA_META_KEY, ProjectionMask};
 use parquet::basic::Type as PhysicalType;
 use parquet::errors::ParquetError;
+use parquet::file::metadata::{ParquetMetaData, ParquetMetaDataReader};
+use parquet::file::reader::ChunkReader;
 
 use super::BATCH_ROWS;
 use crate::time::ticks_per_second;
@@ -32,8 +35,8 @@ const FIRST_SAFE_SECOND: i64 = -2_208_988_800;
 
 /// Returns a batch without rows, and then the rows of the file.
 pub(crate) fn read(file: File) -> Result<impl Iterator<Item = Result<RecordBatch, Error>> + Send, Error> {
-    let footer = ArrowReaderMetadata::load(&file, ArrowReaderOptions::new())
-        .map_err(|error| Error::invalid(format!("is not a complete Parquet file: {error}")))?;
+    let footer =
+        load_footer(&file).map_err(|error| Error::invalid(format!("is not a complete Parquet file: {error}")))?;
     let footer = with_int96_unit(&footer, int96_unit(&file, &footer)?).map_err(damaged)?;
     super::check_pandas_index(footer.schema())?;
     let (columns, is_old) = (RecordBatch::new_empty(Arc::clone(footer.schema())), has_old_calendar(&footer));
@@ -44,9 +47,22 @@ pub(crate) fn read(file: File) -> Result<impl Iterator<Item = Result<RecordBatch
     Ok(std::iter::once(Ok(columns)).chain(batches))
 }
 
+/// The footer of a Parquet file with its columns as Arrow's types.
+///
+/// # Errors
+/// For a damaged footer, also if Arrow panics at the schema in it.
+pub fn with_arrow_schema(footer: Arc<ParquetMetaData>) -> Result<ArrowReaderMetadata, ParquetError> {
+    catch_unwind(AssertUnwindSafe(|| ArrowReaderMetadata::try_new(footer, ArrowReaderOptions::new())))
+        .unwrap_or_else(|_| Err(ParquetError::General("the Arrow schema in the footer is damaged".to_owned())))
+}
+
+fn load_footer(file: &impl ChunkReader) -> Result<ArrowReaderMetadata, ParquetError> {
+    with_arrow_schema(Arc::new(ParquetMetaDataReader::new().parse_and_finish(file)?))
+}
+
 /// The number of rows that the footer states.
 pub(crate) fn count_rows(file: &File) -> Option<u64> {
-    let footer = ArrowReaderMetadata::load(file, ArrowReaderOptions::new()).ok()?;
+    let footer = load_footer(file).ok()?;
     footer.metadata().file_metadata().num_rows().try_into().ok()
 }
 
@@ -173,7 +189,7 @@ pub async fn object_has_old_calendar(store: &dyn ObjectStore, key: &Key, size: u
             .map_err(damaged)
     };
     let footer_length = tail(8).await?.first_chunk().map_or(0, |length| u32::from_le_bytes(*length));
-    let footer = ArrowReaderMetadata::load(&tail(u64::from(footer_length) + 8).await?, ArrowReaderOptions::new());
+    let footer = load_footer(&tail(u64::from(footer_length) + 8).await?);
     Ok(has_old_calendar(&footer.map_err(damaged)?))
 }
 

@@ -63,9 +63,14 @@ impl<'a> RowEncoder<'a> {
         Self { group, identifiers, columns, values: Vec::new() }
     }
 
+    /// Leaves out the other features, of which a patch has only copies.
+    pub(crate) fn only(mut self, is_set: impl Fn(FeatureOrdinal) -> bool) -> Self {
+        self.columns.retain(|(feature, ..)| is_set(feature.ordinal));
+        self
+    }
+
     /// # Errors
-    /// `Invalid` for a collection that a put would refuse. The history has a set's elements by value, so a merge copies the
-    /// texts `1` and `01` as the same element twice.
+    /// `Invalid` for a collection that a put would refuse.
     pub(crate) fn encode(
         &mut self,
         row: usize,

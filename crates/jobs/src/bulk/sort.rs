@@ -47,9 +47,8 @@ pub(crate) struct Sorter {
 pub(crate) struct SortedRows {
     /// In the order of their rows' arrival.
     runs: Vec<Run>,
-    /// The oldest event time of any row, in seconds since the Unix epoch, and the earliest stamp.
+    /// The oldest event time of any row, in seconds since the Unix epoch.
     pub(super) first_seconds: i64,
-    pub(super) first_stamp: u64,
     decompressor: Mutex<Decompressor<'static>>,
     pub(super) memory: MemoryReservation,
 }
@@ -76,13 +75,7 @@ impl Sorter {
     }
 
     pub(crate) fn new(query: &QueryHandle, memory: MemoryReservation) -> Self {
-        let sorted = SortedRows {
-            runs: Vec::new(),
-            first_seconds: i64::MAX,
-            first_stamp: u64::MAX,
-            decompressor: Mutex::default(),
-            memory,
-        };
+        let sorted = SortedRows { runs: Vec::new(), first_seconds: i64::MAX, decompressor: Mutex::default(), memory };
         Self { query: query.clone(), buffer: Vec::new(), positions: Vec::new(), sorted }
     }
 
@@ -95,7 +88,6 @@ impl Sorter {
             self.buffer.reserve_exact(bytes_max);
         }
         self.sorted.first_seconds = self.sorted.first_seconds.min(row.event_seconds);
-        self.sorted.first_stamp = self.sorted.first_stamp.min(row.stamp);
         self.positions.push((row.slot, self.buffer.len()));
         append(&mut self.buffer, row);
         Ok(())

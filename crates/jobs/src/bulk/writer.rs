@@ -11,8 +11,9 @@ use std::time::Duration;
 
 use futures::{StreamExt, stream};
 use granary_auth::{Action, Caller, Resource};
-use granary_offline_store::OfflineTable;
+use granary_offline_store::{Named, OfflineTable};
 use granary_placement::SLOT_COUNT;
+use granary_proto::convert::ordinals_to_wire;
 use granary_proto::internal::shard_client::ShardClient;
 use granary_proto::internal::write_outcome::Status;
 use granary_proto::internal::{LoadPiece, LoadReply, LoadedRow, ShardLoadRequest, shard_load_response};
@@ -60,7 +61,8 @@ pub(crate) struct BulkWriter<'a> {
     replicas: ReplicaClient,
     /// The shards at the beginning.
     shards: Vec<ShardId>,
-    is_merge: bool,
+    /// The features that the rows set; empty unless they are patches.
+    patched_features: Vec<u32>,
     records_per_second: Option<usize>,
     /// When the rate allows all pieces so far.
     due: Mutex<Instant>,
@@ -76,13 +78,16 @@ pub(crate) struct BulkWriter<'a> {
 
 impl<'a> BulkWriter<'a> {
     pub(crate) fn new(context: &'a Context, job: &'a RunningJob, options: &LoadOptions) -> Self {
+        let (group, names) = (&job.groups[0], &options.merged_features);
+        let merged = names.iter().filter_map(|name| Some(group.schema.by_name(name)?.ordinal));
+        let patch = (!names.is_empty()).then(|| Named::patch(group, merged));
         let settings = Settings { attempt_timeout: ATTEMPT_TIMEOUT, ..Settings::default() };
         Self {
             context,
             job,
             replicas: ReplicaClient::new(&context.runtime, context.catalog.clone(), settings, Metrics::default()),
             shards: context.catalog.borrow().shards().iter().map(|shard| shard.id).collect(),
-            is_merge: !options.merged_features.is_empty(),
+            patched_features: patch.map(|patch| ordinals_to_wire(&patch.features)).unwrap_or_default(),
             records_per_second: Some(options.records_per_second as usize).filter(|rate| *rate > 0),
             due: Mutex::new(context.runtime.instant()),
             last_replies: Mutex::default(),
@@ -188,12 +193,11 @@ impl<'a> BulkWriter<'a> {
     async fn read_endings(&self, rows: &SortedRows, memory: MemoryReservation) -> Result<SortedRows, Error> {
         let (query, group, stamps) = (&self.context.query, &self.job.groups[0], self.current_stamps().await?);
         query.wait_until_flushed(group.id).await?;
-        let hard_deletes_since = WriteStamp(if self.is_merge { 0 } else { rows.first_stamp });
         let (first_us, now_us) = (rows.first_seconds * 1_000_000, self.last_stamp().micros());
         let history = query.history(group).await?;
         let removed = history.table.as_ref().map(OfflineTable::removed_history).transpose()?.flatten();
         *self.removed_until.lock() = removed.and_then(|it| EventTime::from_micros(it.last_event_us).ok());
-        let batches = history.endings(first_us, now_us, hard_deletes_since).await?;
+        let batches = history.endings(first_us, now_us).await?;
         let endings = self.context.sort_versions(batches, memory).await?;
         *self.checked_until.lock() = stamps;
         Ok(endings)
@@ -209,7 +213,7 @@ impl<'a> BulkWriter<'a> {
             if time.micros() <= until.micros() && ttl().is_none_or(|ttl| expires_at(time, ttl).micros() >= now_us) {
                 let message = format!(
                     "the retention has removed the deletes up to {until}, and the online store has forgotten some, \
-                     so older rows cannot be loaded with `online`"
+                     so older rows cannot be loaded into the online store"
                 );
                 return Err(Error::Forgotten(message));
             }
@@ -277,7 +281,8 @@ impl<'a> BulkWriter<'a> {
         self.check_retention(&rows)?;
         self.job.unless_stopped(self.throttle(rows.len())).await?;
         self.job.unless_stopped(self.charge_quotas(&rows)).await?;
-        let mut piece = LoadPiece { feature_group: group.id.0, rows, is_merge: self.is_merge, ..LoadPiece::default() };
+        let mut piece = LoadPiece { feature_group: group.id.0, rows, heeds_all_deletes: true, ..LoadPiece::default() };
+        piece.patched_features.clone_from(&self.patched_features);
         piece.checked_until = self.checked_until.lock().get(&shard).copied().unwrap_or(0);
         let mut deadline = Deadline(runtime.instant() + SHARD_TIMEOUT);
         let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
@@ -391,7 +396,7 @@ fn check_none_refused(reply: &LoadReply) -> Result<(), Error> {
     let Some(second) = reply.refused_until else { return Ok(()) };
     let message = format!(
         "the online store has forgotten expired puts up to {} that went only to the online store, so older rows of \
-         absent records cannot be loaded with `online`",
+         absent records cannot be loaded into the online store",
         EventTime::from_parts(second, 0)?
     );
     Err(Error::Forgotten(message))

@@ -14,7 +14,7 @@ use granary_ingest::LocalZone;
 use granary_ingest::columns::{
     counted_len_at, event_times_of, features_of, record_keys, scalar_at, to_array, values_of,
 };
-use granary_offline_store::{LoadRows, NO_ROW_STOOD, arrow_schema};
+use granary_offline_store::{LoadRows, arrow_schema};
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_router::Column;
 use granary_statistics::observed;
@@ -39,6 +39,7 @@ fn set_event_times(rows: &mut LoadRows, group: &FeatureGroup, time: EventTime) {
 }
 
 /// The rules for the rows of one load.
+#[derive(Clone)]
 pub(crate) struct RowChecker {
     pub(crate) group: Arc<FeatureGroup>,
     /// In a merge, the features that the rows hold besides key and event time.
@@ -70,7 +71,7 @@ pub(super) fn merged_features(
 }
 
 impl RowChecker {
-    /// Whether the rows of the load decide about a feature's value. A merge copies the other features.
+    /// Whether the rows of the load decide about a feature's value. Of the others, a merge has only copies.
     pub(super) fn holds(&self, feature: FeatureOrdinal) -> bool {
         self.merged.as_ref().is_none_or(|merged| merged.contains(&feature)) || self.group.is_key_or_event_time(feature)
     }
@@ -89,14 +90,18 @@ impl RowChecker {
     }
 
     /// Checks what [`Self::check`] could not know about the rows of a merge. Values that were copied are not held to
-    /// expectations again, as in an update.
+    /// expectations again. `stood` is null for each row whose record did not exist.
     ///
     /// # Errors
     /// `Invalid`, with the first record that is too long, or whose nulls violate an expectation.
-    pub(super) fn check_merged(&self, LoadRows { features, event_times, merged }: &LoadRows) -> Result<(), ApiError> {
+    pub(super) fn check_merged(
+        &self,
+        LoadRows { features, event_times }: &LoadRows,
+        stood: &dyn Array,
+    ) -> Result<(), ApiError> {
         let may_be_long = features.iter().map(|column| counted_len_max(column)).sum::<usize>() > WRITABLE_PART_LEN_MAX;
         let check = |row| {
-            if merged.as_ref().is_some_and(|merged| merged.stamps.value(row) == NO_ROW_STOOD) {
+            if stood.is_null(row) {
                 self.group
                     .expectations
                     .enforce(|feature| Some(observed(&features[self.group.schema.index_of(feature)], row)))?;
@@ -167,7 +172,7 @@ impl RowChecker {
             }
             features.push(to_column(feature, &values)?);
         }
-        let mut rows = LoadRows { features, event_times, merged: None };
+        let mut rows = LoadRows { features, event_times };
         if self.group.uses_write_time {
             set_event_times(&mut rows, &self.group, EventTime::from_nanos(i128::from(self.now_us) * 1_000)?);
         }
@@ -243,12 +248,6 @@ impl RowChecker {
                 fractions.map_or(Ok(()), |numbers| RecordIdentifier::check_fractional(feature, numbers.value(row)))?;
                 if latest.is_err() {
                     time.check_ahead(self.now_us, self.ahead_max)?;
-                }
-                if !self.kept.is_empty() && time.micros() > self.now_us {
-                    return Err(ApiError::invalid(format!(
-                        "the merge must keep the features that its caller may not read or write, but their values in the \
-                         future are not known: event_time={time}"
-                    )));
                 }
                 if is_number {
                     time.check_not_a_date(self.now_us).and_then(|()| months.clone())?;

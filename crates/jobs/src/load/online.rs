@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
-use arrow::array::{Array, Int64Array};
+use arrow::array::Int64Array;
 use granary_offline_store::{LoadRows, LoadStage, PastLoad};
 use granary_placement::SLOT_COUNT;
 use granary_query::MemoryReservation;
-use granary_types::{ApiError, ErrorKind, EventTime, FeatureGroup};
+use granary_types::{ApiError, ErrorKind, EventTime};
 
 use super::check::RowChecker;
-use super::online_merge::MergeCheck;
 use crate::bulk::{BulkWriter, RowEncoder, SortedRows, Sorter};
 use crate::job::RunningJob;
 use crate::{Context, Error};
@@ -20,39 +19,27 @@ const PROGRESS_INTERVAL: Duration = Duration::from_secs(30);
 const PROGRESS_BACKUP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Collects the rows that a client sends.
-pub(super) struct OnlineRows<'a> {
-    group: &'a FeatureGroup,
+pub(super) struct OnlineRows {
+    checker: RowChecker,
     sorter: Sorter,
-    merge_check: MergeCheck<'a>,
     /// Of all identifiers and event times, in their order.
     checksum: crc32fast::Hasher,
 }
 
-impl<'a> OnlineRows<'a> {
-    pub(super) fn new(
-        context: &'a Context,
-        job: &'a RunningJob,
-        checker: &RowChecker,
-        memory: MemoryReservation,
-    ) -> Self {
-        let (group, sorter) = (&job.groups[0], Sorter::new(&context.query, memory));
-        let merge_check = MergeCheck::new(context, group, !checker.kept.is_empty());
-        Self { group, sorter, merge_check, checksum: crc32fast::Hasher::new() }
+impl OnlineRows {
+    pub(super) fn new(context: &Context, checker: &RowChecker, memory: MemoryReservation) -> Self {
+        Self {
+            checker: checker.clone(),
+            sorter: Sorter::new(&context.query, memory),
+            checksum: crc32fast::Hasher::new(),
+        }
     }
 
     pub(super) async fn add(&mut self, rows: &LoadRows, stamps: &Int64Array) -> Result<(), Error> {
-        let mut encoder = RowEncoder::new(self.group, &rows.features);
+        let group = &self.checker.group;
+        let mut encoder = RowEncoder::new(group, &rows.features).only(|feature| self.checker.holds(feature));
         for (index, (time, stamp)) in rows.event_times.iter().zip(stamps.values()).enumerate() {
-            let row = match &rows.merged {
-                None => encoder.encode(index, *time, *stamp, self.group.ttl_seconds())?,
-                Some(merged) => {
-                    let ttl_seconds = merged.ttl_seconds.is_valid(index).then(|| merged.ttl_seconds.value(index));
-                    let row = encoder.encode(index, *time, *stamp, ttl_seconds);
-                    let row = row.map_err(|error| ApiError::invalid(format!("after the merge, {}", error.message)))?;
-                    self.merge_check.add(&row, *time, merged.stamps.value(index)).await?;
-                    row
-                }
-            };
+            let row = encoder.encode(index, *time, *stamp, group.ttl_seconds())?;
             self.checksum.update(&row.record);
             self.checksum.update(&time.nanos().to_le_bytes());
             self.sorter.push(&row).await?;
@@ -61,9 +48,8 @@ impl<'a> OnlineRows<'a> {
     }
 
     /// Returns the rows, and their [`PastLoad::fingerprint`].
-    pub(super) async fn finish(self) -> Result<(Sorter, u32), Error> {
-        self.merge_check.finish().await?;
-        Ok((self.sorter, self.checksum.finalize()))
+    pub(super) fn finish(self) -> (Sorter, u32) {
+        (self.sorter, self.checksum.finalize())
     }
 }
 
@@ -102,7 +88,6 @@ impl Context {
             // A cancellation comes too late if the backup has all pieces.
             writer.check_backed_up(PROGRESS_BACKUP_TIMEOUT).await.map_err(|_| error)?;
         }
-        self.settle_load(load.call).await?;
         self.store_progress(job, load, &stages).await?;
         Ok(done.records)
     }
@@ -138,7 +123,7 @@ pub(super) fn incomplete(load: &PastLoad, error: Error) -> Error {
         .map(|us| EventTime::from_micros(us).unwrap_or(EventTime::MAX));
     let revert = format!("revert what was written between {from} and {until}");
     let advice = match error {
-        Error::Forgotten(_) => format!("{revert}, and then load only the newer rows with `online`"),
+        Error::Forgotten(_) => format!("{revert}, and then load only the newer rows"),
         _ => format!("repeat it, or {revert}"),
     };
     let error = ApiError::from(error);

@@ -199,10 +199,11 @@ impl<'a> Planner<'a> {
     /// Refuses a call that has the id of an earlier load, and another `online` or other files.
     fn check_repetition(&self, earlier: &PastLoad, files: &[&ListedFile]) -> Result<(), ApiError> {
         let id = &earlier.id;
-        if self.options.online != (earlier.state != LoadState::CompleteOffline) {
-            let how = if self.options.online { "without" } else { "with" };
+        let was_online = earlier.state != LoadState::CompleteOffline;
+        if self.options.online.is_some_and(|online| online != was_online) {
+            let how = if was_online { "with" } else { "without" };
             return Err(in_use(format!(
-                "load {id} was made {how} `online`: repeat it in the same way, or use another id"
+                "load {id} was made {how} the online store: repeat it in the same way, or use another id"
             )));
         }
         let own =
@@ -234,15 +235,15 @@ impl<'a> Planner<'a> {
         let PastLoad { id, state, loaded_at_ms, .. } = &self.history.loads[index];
         let state = match state {
             LoadState::OnlinePending if *id == self.options.load_id => return Ok(None),
-            LoadState::OnlinePending if self.options.online && is_preview => KnownFileState::Unfinished,
+            LoadState::OnlinePending if self.options.online != Some(false) && is_preview => KnownFileState::Unfinished,
             LoadState::OnlinePending if past.rows > 0 => {
                 return Err(in_use(format!(
-                    "its load {id} is running, or was interrupted: repeat that load with `online`"
+                    "its load {id} is running, or was interrupted: repeat that load into both stores"
                 )));
             }
-            LoadState::CompleteOffline if self.options.online && past.rows > 0 => {
+            LoadState::CompleteOffline if self.options.online() && past.rows > 0 => {
                 return Err(in_use(format!(
-                    "was loaded without `online` at {}: leave the file out, load it with `again`, or use `ingest`",
+                    "was loaded into the history alone at {}: leave the file out, load it with `again`, or use `ingest`",
                     time_of(*loaded_at_ms)
                 )));
             }

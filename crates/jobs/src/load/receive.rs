@@ -38,11 +38,11 @@ pub(super) enum Destination<'a, 'b> {
     Files(&'a mut Load),
     BothStores {
         load: &'a mut Load,
-        rows: &'a mut OnlineRows<'b>,
+        rows: &'a mut OnlineRows,
     },
     /// The rows were committed before.
     Online {
-        rows: &'a mut OnlineRows<'b>,
+        rows: &'a mut OnlineRows,
         stamp: i64,
     },
     /// The rows of a merge are not complete yet.

@@ -1,4 +1,4 @@
-//! Completes a load with `online` that was interrupted after its commit.
+//! Completes a load into both stores that was interrupted after its commit.
 //!
 //! The rows are read back from the table. So they have the same versions as before, and lack the records that were purged
 //! and the features that were dropped. Only the rows that a retention has removed must come from the client again.
@@ -21,6 +21,7 @@ use granary_proto::v1::{JobKind, LoadOptions, LoadResponse};
 use granary_query::MemoryReservation;
 use granary_types::{ApiError, ErrorKind, EventTime, FeatureGroup};
 
+use super::check::merged_features;
 use super::online::{OnlineRows, incomplete};
 use super::receive::Destination;
 use super::{Call, Messages, operation};
@@ -90,16 +91,12 @@ impl Context {
             return Ok(None);
         }
         call.set_write_time(load.write_times_us.start);
-        let mut rows = OnlineRows::new(
-            self,
-            job,
-            &call.checker,
-            self.reserve_memory(job, Sorter::memory_bytes(&self.query)).await?,
-        );
+        let mut rows =
+            OnlineRows::new(self, &call.checker, self.reserve_memory(job, Sorter::memory_bytes(&self.query)).await?);
         // With this stamp, a row loses against its copy in the table.
         let stamp = load.write_times_us.start * 1_000 - 1;
         self.receive(job, call, messages, Destination::Online { rows: &mut rows, stamp }).await?;
-        match rows.finish().await? {
+        match rows.finish() {
             (rows, fingerprint) if Some(fingerprint) == load.fingerprint => Ok(Some(rows)),
             _ => Err(not_resumable(&load.id, "was begun with other rows, in another order, or with other options")),
         }
@@ -123,14 +120,20 @@ impl Context {
                 return Err(ApiError::new(ErrorKind::Conflict, format!("job {} purges the group", purge.id)).into());
             }
             job.learn_late_stop().await?;
-            let rows = job.unless_stopped(self.read_rows(job, &load, resent)).await?;
+            let rows = job.unless_stopped(self.read_rows(job, options, &load, resent)).await?;
             let later = job.unless_stopped(self.read_later_writes(job, &load, rows.spare_memory())).await?;
             self.fill_online_store(job, &BulkWriter::new(self, job, options), &load, (&rows, Some(&later))).await
         };
         Box::pin(completed).await.map_err(|error| incomplete(&load, error))
     }
 
-    async fn read_rows(&self, job: &RunningJob, load: &PastLoad, resent: Option<Sorter>) -> Result<SortedRows, Error> {
+    async fn read_rows(
+        &self,
+        job: &RunningJob,
+        options: &LoadOptions,
+        load: &PastLoad,
+        resent: Option<Sorter>,
+    ) -> Result<SortedRows, Error> {
         let (group, has_all, mut count) = (&job.groups[0], resent.is_some(), 0);
         let mut sorter = match resent {
             Some(sorter) => sorter,
@@ -139,10 +142,12 @@ impl Context {
         job.counted_step("read the rows of the load", load.rows as usize, "rows");
         let history = self.query.history(group).await?;
         let may_lack_rows = !has_all && history.table.as_ref().map_or(Ok(true), |it| may_have_lost_rows(it, load))?;
+        let merged = merged_features(group, &options.merged_features)?;
+        let is_set = |it| merged.as_ref().is_none_or(|merged| merged.contains(&it)) || group.is_key_or_event_time(it);
         let mut batches = history.rows_of_load(load).await?;
         while let Some(batch) = batches.try_next().await? {
             let features = features_of(group, &batch)?;
-            let mut encoder = RowEncoder::new(group, &features);
+            let mut encoder = RowEncoder::new(group, &features).only(is_set);
             let expiries = column(&batch, EXPIRES_AT).as_primitive::<TimestampMicrosecondType>();
             for (row, (time, stamp)) in versions_of(&batch)?.into_iter().enumerate() {
                 let ttl_seconds = expiries.is_valid(row).then(|| ttl_of(time.micros(), expiries.value(row)));

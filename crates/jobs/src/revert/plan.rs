@@ -1,16 +1,19 @@
 //! Decides what takes back the selected events of one record. Pure computation.
 //!
 //! Each event gets a *marker* in the history, which names it by its stamp. Joins then ignore the event. For SQL, a marker
-//! has the values that stand at its event time without the reverted events, and is written again when these change. The
-//! online store gets the newest version that stays. A plan that is carried out leaves nothing to do for the next.
+//! has the values that stand at its event time without the reverted events, and is written again when these change. A
+//! patch whose copies are no longer right gets such a marker after it. The online store gets the newest version that stays.
+//! A plan that is carried out leaves nothing to do for the next.
 
 use std::collections::{BTreeSet, HashSet};
+use std::sync::Arc;
 
-use granary_offline_store::{NO_ROW_STOOD, Operation, RemovedHistory};
+use granary_offline_store::{NO_ROW_STOOD, Named, Operation, RemovedHistory};
 use granary_router::OnlineState;
 use granary_types::record::RawValue;
+use granary_types::setters::Setters;
 use granary_types::ttl::expires_at;
-use granary_types::{EventTime, Version, WriteStamp};
+use granary_types::{EventTime, FeatureOrdinal, Version, WriteStamp};
 
 /// An event of a record's history, other than the marker of an expiry.
 #[derive(Debug, Clone, PartialEq)]
@@ -26,21 +29,25 @@ pub(super) struct Event {
     /// Whether the request selects it.
     pub(super) is_selected: bool,
     pub(super) ttl_seconds: Option<u64>,
-    /// For an update, a row of a merge or a put that keeps features, the stamp of the event from which it has its other
-    /// values, or [`NO_ROW_STOOD`].
+    /// For a whole row with copied values, the stamp of the newest event from which it has these, or [`NO_ROW_STOOD`].
     pub(super) merged_stamp: Option<WriteStamp>,
-    /// By ordinal, without the identifier and the event time.
+    /// Set for a patch and an update.
+    pub(super) named: Option<Named>,
+    /// Whether it is an update that has kept the event time of its record.
+    pub(super) counts_from_write: bool,
+    /// In the order of the features, without the identifier and the event time.
     pub(super) values: Vec<Option<RawValue>>,
 }
 
 /// A marker to be written.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Marker {
-    /// The index of the event that it takes back, and whose event time it gets.
+    /// The index of the event that it takes back, and that of an event with its event time.
     pub(super) reverted: usize,
-    /// The index of the put whose values it gets; `None` if the record does not exist at that time.
-    pub(super) source: Option<usize>,
-    /// What is left of the source's time to live, rounded up.
+    pub(super) at: usize,
+    /// The values of the record; `None` if it does not exist at that time.
+    pub(super) values: Option<Vec<Option<RawValue>>>,
+    /// What is left of their time to live, rounded up.
     pub(super) ttl_seconds: Option<u64>,
 }
 
@@ -60,8 +67,10 @@ pub(super) struct History {
     pub(super) events: Vec<Event>,
     /// The markers of restores, which are not among the events.
     restores: Vec<Event>,
-    /// The number of updates that are taken back only because they have copied values of another such event.
-    pub(super) dependent_updates: u64,
+    /// Of the group's features, in their order.
+    pub(super) ordinals: Arc<[FeatureOrdinal]>,
+    /// The indexes of the updates that are taken back only because they have copied values of another such event.
+    pub(super) dependent_updates: BTreeSet<usize>,
     /// The stamps of the events that are selected or were reverted before, and of these updates.
     taken_back: HashSet<WriteStamp>,
     /// The versions of the events that have a marker.
@@ -69,11 +78,16 @@ pub(super) struct History {
 }
 
 impl Event {
-    fn is_marker(&self) -> bool {
+    /// The features that it sets, if it is a patch.
+    pub(super) fn patch(&self) -> Option<&[FeatureOrdinal]> {
+        self.named.as_ref().filter(|named| !named.is_update).map(|named| &named.features[..])
+    }
+
+    pub(super) fn is_marker(&self) -> bool {
         self.operation.reverted_stamp().is_some()
     }
 
-    fn is_live(&self, now_us: i64) -> bool {
+    pub(super) fn is_live(&self, now_us: i64) -> bool {
         let end = self.ttl_seconds.map(|seconds| expires_at(self.version.event_time, seconds).micros());
         self.operation == Operation::Put && end.is_none_or(|end| end >= now_us)
     }
@@ -101,7 +115,7 @@ impl Event {
 fn served_before(events: &[Event], restores: &[Event], stamp: WriteStamp) -> Vec<WriteStamp> {
     let restore = restores.iter().filter(|restore| restore.arrival() < stamp).max_by_key(|restore| restore.arrival());
     let is_since = |event: &&Event| event.arrival() < stamp && Some(event.arrival()) > restore.map(Event::arrival);
-    let written = events.iter().filter(|event| event.is_online).rfind(is_since);
+    let written = events.iter().filter(|event| event.is_online && event.patch().is_none()).rfind(is_since);
     let restored = restore.filter(|restore| restore.operation != Operation::RestoreReset);
     let served = written.into_iter().chain(restored).max_by_key(|event| event.version);
     let may_have_arrived = |event: &&Event| {
@@ -134,15 +148,24 @@ fn ended_before(events: &[Event], index: usize, taken_back: &HashSet<WriteStamp>
     (staying.operation == Operation::Put && is_live).then_some(last.version.stamp)
 }
 
+/// The stamp of an event that is taken back, among the put and the patches from which the update with this index has values.
+fn patched_before(events: &[Event], index: usize, taken_back: &HashSet<WriteStamp>) -> Option<WriteStamp> {
+    let update = events[index].version.stamp;
+    let was_seen = |it: &&Event| !it.is_marker() && it.version.stamp < update && !was_reverted(events, it, update);
+    let seen = events[..index].iter().rev().filter(was_seen);
+    let patches = seen.clone().take_while(|event| event.patch().is_some()).count();
+    seen.take(if patches > 0 { patches + 1 } else { 0 }).map(|it| it.version.stamp).find(|it| taken_back.contains(it))
+}
+
 impl History {
     /// `events` are all events of a record, sorted by version.
-    pub(super) fn of(events: Vec<Event>, restores: Vec<Event>) -> Self {
+    pub(super) fn of(events: Vec<Event>, restores: Vec<Event>, ordinals: Arc<[FeatureOrdinal]>) -> Self {
         let marked = |event: &Event| Some(Version { stamp: event.operation.reverted_stamp()?, ..event.version });
         let marked: HashSet<Version> = events.iter().filter_map(marked).collect();
         let selected =
             events.iter().filter(|event| event.is_selected && !event.is_marker()).map(|event| &event.version);
         let mut taken_back: HashSet<WriteStamp> = selected.chain(&marked).map(|version| version.stamp).collect();
-        let mut dependent_updates = 0;
+        let mut dependent_updates = BTreeSet::new();
         let stamps: HashSet<WriteStamp> = events.iter().map(|event| event.version.stamp).collect();
         // An update has a higher version than the event into which it was merged, so one pass finds whole chains.
         for (index, event) in events.iter().enumerate() {
@@ -151,20 +174,21 @@ impl History {
                 Some(stamp) if !stamps.contains(&stamp) => {
                     served_before(&events, &restores, stamp).into_iter().find(|it| taken_back.contains(it))
                 }
+                Some(stamp) if !taken_back.contains(&stamp) => patched_before(&events, index, &taken_back),
                 stamp => stamp,
             };
-            if source.is_some_and(|stamp| taken_back.contains(&stamp)) {
-                dependent_updates += u64::from(taken_back.insert(event.version.stamp));
+            if source.is_some_and(|stamp| taken_back.contains(&stamp)) && taken_back.insert(event.version.stamp) {
+                dependent_updates.insert(index);
             }
         }
-        Self { events, restores, dependent_updates, taken_back, marked }
+        Self { events, restores, ordinals, dependent_updates, taken_back, marked }
     }
 
-    fn is_taken_back(&self, event: &Event) -> bool {
+    pub(super) fn is_taken_back(&self, event: &Event) -> bool {
         !event.is_marker() && self.taken_back.contains(&event.version.stamp)
     }
 
-    fn stays(&self, event: &Event) -> bool {
+    pub(super) fn stays(&self, event: &Event) -> bool {
         !event.is_marker() && !self.is_taken_back(event)
     }
 
@@ -186,47 +210,59 @@ impl History {
 
     /// The markers that the history lacks.
     pub(super) fn plan(&self) -> Plan {
-        let (mut plan, mut newest, mut first) = (Plan::default(), None, 0);
+        let (mut plan, mut setters, mut last_reverted, mut first) = (Plan::default(), Setters::default(), None, 0);
         for same_time in self.events.chunk_by(|one, other| one.version.event_time == other.version.event_time) {
-            let indexes = first..first + same_time.len();
+            let (indexes, mut last_put) = (first..first + same_time.len(), None);
             first = indexes.end;
-            newest = indexes.clone().rfind(|index| self.stays(&self.events[*index])).or(newest);
+            for (index, event) in indexes.clone().zip(same_time).filter(|(_, event)| self.stays(event)) {
+                match event.patch() {
+                    Some(features) => setters.patch(features, index),
+                    None => {
+                        setters.set_all((event.operation == Operation::Put).then_some(index));
+                        last_put = Some(index);
+                    }
+                }
+            }
             let written = plan.markers.len();
             for index in indexes.clone().filter(|index| self.is_taken_back(&self.events[*index])) {
                 let (event, is_marked) = (&self.events[index], self.marked.contains(&self.events[index].version));
                 plan.selected_events += u64::from(event.is_selected);
                 plan.reverted_events += u64::from(event.is_selected && is_marked);
-                plan.corrected_events += u64::from(event.is_selected && !is_marked && newest > Some(index));
+                plan.corrected_events += u64::from(event.is_selected && !is_marked && last_put > Some(index));
                 plan.takes_back_more |= !is_marked;
-                plan.markers.extend((!is_marked).then(|| self.marker(index, newest)));
+                plan.markers.extend((!is_marked).then(|| self.marker(index, index, &setters)));
+                last_reverted = Some(index);
             }
-            if plan.markers.len() == written {
-                plan.markers.extend(self.renewed_marker(indexes, newest));
+            // The last row of an event time has no values of its own if it is a marker, and only some if it is a patch.
+            let last = &self.events[first - 1];
+            if let Some(reverted) = last_reverted.filter(|_| plan.markers.len() == written)
+                && (last.is_marker() || last.patch().is_some())
+            {
+                let marker = self.marker(reverted, first - 1, &setters);
+                let is_stale = marker.values.as_ref() != (!last.operation.is_deleted()).then_some(&last.values);
+                plan.markers.extend(is_stale.then_some(marker));
             }
         }
         plan
     }
 
-    /// The marker for an event, if `newest` is the newest event that stays as of its event time.
-    fn marker(&self, reverted: usize, newest: Option<usize>) -> Marker {
-        let nanos_left = |put: usize| {
-            let age = self.events[reverted].version.event_time.nanos() - self.events[put].version.event_time.nanos();
-            Some((u128::from(self.events[put].ttl_seconds?) * 1_000_000_000).saturating_sub(age.unsigned_abs()))
+    /// A marker for the event `reverted` at the event time of the event `at`, when the record has these `setters`.
+    fn marker(&self, reverted: usize, at: usize, setters: &Setters<usize>) -> Marker {
+        let nanos_left = |index: usize| {
+            let age = self.events[at].version.event_time.nanos() - self.events[index].version.event_time.nanos();
+            Some((u128::from(self.events[index].ttl_seconds?) * 1_000_000_000).saturating_sub(age.unsigned_abs()))
         };
-        let source =
-            newest.filter(|index| self.events[*index].operation == Operation::Put && nanos_left(*index) != Some(0));
-        let ttl_seconds = source.and_then(nanos_left).and_then(|nanos| nanos.div_ceil(1_000_000_000).try_into().ok());
-        Marker { reverted, source, ttl_seconds }
-    }
-
-    /// A marker in place of the last row of an event time, if that is a marker whose values are no longer right.
-    fn renewed_marker(&self, mut same_time: std::ops::Range<usize>, newest: Option<usize>) -> Option<Marker> {
-        let last = &self.events[same_time.end - 1];
-        let reverted =
-            same_time.find(|index| Some(self.events[*index].version.stamp) == last.operation.reverted_stamp())?;
-        let marker = self.marker(reverted, newest);
-        let present = (!last.operation.is_deleted()).then_some(&last.values);
-        (marker.source.map(|source| &self.events[source].values) != present).then_some(marker)
+        let longest = setters.events().map(|index| nanos_left(index).unwrap_or(u128::MAX)).max().filter(|it| *it > 0);
+        let value = |(column, feature): (usize, &FeatureOrdinal)| {
+            self.events[setters.of(*feature).filter(|index| nanos_left(*index) != Some(0))?].values[column].clone()
+        };
+        let values = longest.map(|_| self.ordinals.iter().enumerate().map(value).collect());
+        Marker {
+            reverted,
+            at,
+            values,
+            ttl_seconds: longest.and_then(|nanos| nanos.div_ceil(1_000_000_000).try_into().ok()),
+        }
     }
 
     /// The index of the event whose version an online record gets if it is replaced; `None` for no version.
@@ -244,19 +280,21 @@ impl History {
         self.events.iter().rposition(|event| event.version == version)
     }
 
-    /// The index of the newest event that stays, which may be a hard delete.
+    /// The index of the newest put or delete that stays, which may be a hard delete.
     pub(super) fn newest_that_stays(&self) -> Option<usize> {
-        self.events.iter().rposition(|event| self.stays(event))
+        self.events.iter().rposition(|event| self.stays(event) && event.patch().is_none())
     }
 
-    /// The index of the newest of some events. An older put than a hard delete counts only if the online store has got both, and the
+    /// The index of the newest of some puts and deletes. An older put than a hard delete counts only if the online store has got both, and the
     /// put after the delete.
     fn newest(&self, counts: impl Fn(&Event) -> bool) -> Option<usize> {
         let mut last_reset = None;
-        for (index, event) in self.events.iter().enumerate().rev().filter(|(_, event)| counts(event)) {
+        for (index, event) in
+            self.events.iter().enumerate().rev().filter(|(_, event)| event.patch().is_none() && counts(event))
+        {
             if event.operation == Operation::Reset {
                 last_reset = last_reset.max(Some(event.is_online.then_some(event.version.stamp)?));
-            } else if last_reset.is_none_or(|reset| event.is_online && event.version.stamp > reset) {
+            } else if last_reset.is_none_or(|reset| event.is_online && event.is_logged && event.version.stamp > reset) {
                 return Some(index);
             }
         }
@@ -290,7 +328,7 @@ impl History {
     }
 
     /// Whether the newest event of the online record is a hard delete that is taken back. That delete would still outrank the
-    /// rows of merges, even if the record's version is right.
+    /// rows of loads, even if the record's version is right.
     pub(super) fn must_drop_hard_delete(&self, online: &OnlineState) -> bool {
         let delete = self.events.iter().find(|event| Some(event.version.stamp) == online.newest_delete_stamp);
         delete.is_some_and(|delete| self.is_taken_back(delete) && Some(delete.version) > online.version)
@@ -335,7 +373,7 @@ impl History {
     }
 
     /// Whether a hard delete that stays removes a version from the online record. The history may lack that delete.
-    fn stays_deleted(&self, online: &OnlineState, version: Version) -> bool {
+    pub(super) fn stays_deleted(&self, online: &OnlineState, version: Version) -> bool {
         let mut staying = online.hard_deletes().filter(|delete| !self.taken_back.contains(&delete.stamp));
         staying.any(|delete| version < delete && version.stamp < delete.stamp)
     }
@@ -360,6 +398,8 @@ mod tests {
             is_selected: false,
             ttl_seconds: None,
             merged_stamp: None,
+            named: None,
+            counts_from_write: false,
             values,
         }
     }
@@ -374,17 +414,17 @@ mod tests {
         events.iter_mut().for_each(|event| event.is_selected = stamps.contains(&(event.version.stamp.0 as usize)));
         events.sort_by_key(|event| event.version);
         let restores = events.extract_if(.., |event| Operation::RESTORES.contains(&event.operation)).collect();
-        History::of(events, restores)
+        History::of(events, restores, [FeatureOrdinal(0)].into())
     }
 
     /// Writes the markers for the events with these stamps.
     fn revert(events: &mut Vec<Event>, stamps: &[usize]) -> Plan {
         let history = select(events, stamps);
         let plan = history.plan();
-        for Marker { reverted, source, .. } in &plan.markers {
-            let Version { event_time, stamp } = history.events[*reverted].version;
-            let operation = Operation::Revert { stamp, is_deleted: source.is_none() };
-            let values = source.map_or(vec![None], |source| history.events[source].values.clone());
+        for Marker { reverted, at, values, .. } in plan.markers.clone() {
+            let (stamp, event_time) = (history.events[reverted].version.stamp, history.events[at].version.event_time);
+            let (operation, values) =
+                (Operation::Revert { stamp, is_deleted: values.is_none() }, values.unwrap_or(vec![None]));
             events.push(Event { values, ..event(event_time.seconds(), events.len() + 1, operation) });
         }
         plan
@@ -451,10 +491,11 @@ mod tests {
             events[update].merged_stamp = Some(events[update - 1].version.stamp);
         }
         let history = select(&events, &[2]);
-        let markers: Vec<_> = history.plan().markers.iter().map(|it| (it.reverted, it.source)).collect();
-        assert_eq!((history.dependent_updates, markers), (2, vec![(1, Some(0)), (2, Some(0)), (3, Some(0))]));
+        let markers: Vec<_> = history.plan().markers.iter().map(|it| (it.reverted, it.values.clone())).collect();
+        assert_eq!(history.dependent_updates.len(), 2);
+        assert_eq!(markers, [1, 2, 3].map(|reverted| (reverted, Some(events[0].values.clone()))));
         revert(&mut events, &[2]);
-        assert_eq!(select(&events, &[2]).dependent_updates, 0);
+        assert_eq!(select(&events, &[2]).dependent_updates.len(), 0);
     }
 
     #[test]
@@ -462,11 +503,11 @@ mod tests {
         let mut events =
             written(&[(1, Operation::Put), (2, Operation::Delete), (3, Operation::Reset), (4, Operation::Put)]);
         events[3].merged_stamp = Some(WriteStamp(NO_ROW_STOOD.cast_unsigned()));
-        assert_eq!([2, 3].map(|bad| select(&events, &[bad]).dependent_updates), [0, 0]);
-        assert_eq!(select(&events, &[2, 3]).dependent_updates, 1);
-        assert_eq!(select(&events, &[1, 2, 3]).dependent_updates, 0);
+        assert_eq!([2, 3].map(|bad| select(&events, &[bad]).dependent_updates.len()), [0, 0]);
+        assert_eq!(select(&events, &[2, 3]).dependent_updates.len(), 1);
+        assert_eq!(select(&events, &[1, 2, 3]).dependent_updates.len(), 0);
         revert(&mut events, &[3]);
-        assert_eq!(select(&events, &[2]).dependent_updates, 1);
+        assert_eq!(select(&events, &[2]).dependent_updates.len(), 1);
     }
 
     #[test]
@@ -480,12 +521,12 @@ mod tests {
         let backdated = Event { effective_stamp: Some(WriteStamp(11)), ..events[1].clone() };
         assert!(!select(&[events[0].clone(), backdated], &[2]).may_serve_copy(&online(&online_only)));
         let update = Event { merged_stamp: Some(online_only.version.stamp), ..event(4, 11, Operation::Put) };
-        assert_eq!(select(&[&events[..], std::slice::from_ref(&update)].concat(), &[2]).dependent_updates, 1);
+        assert_eq!(select(&[&events[..], std::slice::from_ref(&update)].concat(), &[2]).dependent_updates.len(), 1);
 
         events.push(Event { effective_stamp: Some(WriteStamp(3)), ..event(1, 1, Operation::RestorePut) });
         assert!(!select(&events, &[2]).may_serve_copy(&online(&online_only)), "it came after the revert");
         assert!(select(&events, &[1]).may_serve_copy(&online(&online_only)));
-        assert_eq!(select(&[events, vec![update]].concat(), &[2]).dependent_updates, 0);
+        assert_eq!(select(&[events, vec![update]].concat(), &[2]).dependent_updates.len(), 0);
     }
 
     #[test]
@@ -530,8 +571,8 @@ mod tests {
         events[0].ttl_seconds = Some(10);
         let markers = select(&events, &[2, 3]).plan().markers;
         assert_eq!(
-            markers.iter().map(|it| (it.source, it.ttl_seconds)).collect::<Vec<_>>(),
-            [(Some(0), Some(7)), (None, None)]
+            markers.iter().map(|it| (it.values.as_ref(), it.ttl_seconds)).collect::<Vec<_>>(),
+            [(Some(&events[0].values), Some(7)), (None, None)]
         );
     }
 

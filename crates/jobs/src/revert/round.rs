@@ -3,13 +3,14 @@
 use std::sync::Arc;
 
 use futures::{StreamExt, TryStreamExt, stream};
-use granary_offline_store::{Operation, RemovedHistory};
+use granary_offline_store::{Named, Operation, RemovedHistory};
 use granary_proto::v1::{RevertChange, RevertRequest, RevertResponse, ValueChange};
 use granary_router::{OnlineState, RevertTarget, RevertWrite, Router, is_read_only};
 use granary_types::record::RawValue;
 use granary_types::spelling::respell_for_put;
-use granary_types::{ApiError, ErrorKind, FeatureGroup, WriteId, WriteKind};
+use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureOrdinal, Patch, WriteId, WriteKind};
 
+use super::patches::Rewrite;
 use super::plan::{Event, History, Marker};
 use crate::job::RunningJob;
 use crate::retry::with_retries;
@@ -35,7 +36,7 @@ pub(super) struct Round<'a> {
     writes: bool,
     /// Whether a record that still needs a write counts as unrestored.
     is_last: bool,
-    with_updates: bool,
+    ordinals: Arc<[FeatureOrdinal]>,
     /// What retention has removed from the table.
     removed: Option<RemovedHistory>,
     pending: Vec<Record>,
@@ -66,7 +67,7 @@ impl<'a> Round<'a> {
             router,
             writes,
             is_last: request.apply && !writes,
-            with_updates: request.with_updates,
+            ordinals: group.schema.features().iter().map(|feature| feature.ordinal).collect(),
             removed,
             pending: Vec::new(),
             pending_values: 0,
@@ -81,7 +82,7 @@ impl<'a> Round<'a> {
         events.sort_by_key(|(event, _)| event.rank());
         self.pending_values += events.len() * self.group.schema.features().len();
         let (events, times) = events.into_iter().unzip();
-        let history = History::of(events, restores);
+        let history = History::of(events, restores, Arc::clone(&self.ordinals));
         if let Some(event_time) = history.tied_source() {
             return Err(crate::Error::from(granary_offline_store::Error::RowsTied { identifier, event_time }).into());
         }
@@ -127,12 +128,11 @@ impl<'a> Round<'a> {
         let states = self.online_states(&records).await?;
         let (online_writes, markers): (Vec<_>, Vec<_>) =
             records.iter().zip(&states).map(|(record, online)| self.plan(record, online)).unzip();
-        if online_writes.iter().any(Option::is_some) || markers.iter().any(|markers| !markers.is_empty()) {
+        if online_writes.iter().any(|writes| !writes.is_empty()) || markers.iter().any(|markers| !markers.is_empty()) {
             self.job.begin_writes(Default::default()).await?;
         }
         // Models get the bad values until the online writes are made, so these come first.
-        let is_written =
-            write_records(self.job, self.router, online_writes.into_iter().map(Vec::from_iter).collect()).await?;
+        let is_written = write_records(self.job, self.router, online_writes).await?;
         let restored =
             records.iter().zip(markers).zip(is_written).filter_map(|(record, is_written)| is_written.then_some(record));
         let marker_writes = |(record, markers): (&Record, Vec<Marker>)| {
@@ -151,28 +151,29 @@ impl<'a> Round<'a> {
         with_retries(self.router.runtime(), || self.router.online_states(self.group, &identifiers)).await
     }
 
-    /// Counts what a record needs, and returns the online write and the markers to write.
-    fn plan(&mut self, record: &Record, online: &OnlineState) -> (Option<RevertWrite>, Vec<Marker>) {
+    /// Counts what a record needs, and returns the online writes and the markers to write.
+    fn plan(&mut self, record: &Record, online: &OnlineState) -> (Vec<RevertWrite>, Vec<Marker>) {
         let (plan, now_us) = (record.history.plan(), self.router.runtime().now_micros());
         let changes_version = record.history.must_replace(online) || record.history.must_bring_back(online, now_us);
-        let replaces_online = changes_version || record.history.must_drop_hard_delete(online);
+        let changes_patches = record.history.must_change_patches(online, now_us);
+        // A patch has replaced some values of its put, which only the history still has.
+        let lacks_put = !changes_version && online.version.is_some_and(|it| record.history.index_of(it).is_none());
+        let changes_values = changes_version || changes_patches && !lacks_put;
+        let replaces_online = changes_values || record.history.must_drop_hard_delete(online);
         let response = &mut self.response;
         response.events += plan.selected_events;
         response.records += u64::from(plan.selected_events > 0);
         response.corrected_events += plan.corrected_events;
         response.reverted_events += plan.reverted_events;
-        response.dependent_updates += record.history.dependent_updates;
-        let is_blocked = record.history.dependent_updates > 0 && !self.with_updates;
-        let is_online_only =
-            record.history.may_serve_copy(online) || !changes_version && record.history.is_restore_blocked(online);
+        response.dependent_updates += record.history.dependent_updates.len() as u64;
+        let is_online_only = record.history.may_serve_copy(online)
+            || changes_patches && lacks_put
+            || !changes_version && record.history.is_restore_blocked(online);
         response.online_only_records += u64::from(is_online_only);
-        if is_blocked || is_online_only || self.is_last && (replaces_online || plan.takes_back_more) {
+        if is_online_only || self.is_last && (replaces_online || plan.takes_back_more) {
             response.unrestored_records += 1;
             let has_room = response.unrestored_examples.len() < EXAMPLES_MAX;
             response.unrestored_examples.extend(has_room.then(|| record.identifier.clone()));
-        }
-        if is_blocked {
-            return (None, Vec::new());
         }
         response.online_records += u64::from(replaces_online);
         // Also after the online write, because the call that made it may have been killed before its report.
@@ -183,72 +184,134 @@ impl<'a> Round<'a> {
             response.examples_beyond_retention.extend(has_room.then(|| record.identifier.clone()));
         }
         for marker in &plan.markers {
-            *if marker.source.is_some() { &mut response.puts } else { &mut response.deletes } += 1;
+            *if marker.values.is_some() { &mut response.puts } else { &mut response.deletes } += 1;
             response
                 .examples
                 .extend((response.examples.len() < EXAMPLES_MAX).then(|| example(self.group, record, marker)));
         }
         if !self.writes {
-            return (None, Vec::new());
+            return (Vec::new(), Vec::new());
         }
-        (replaces_online.then(|| self.online_write(record, online, changes_version)), plan.markers)
+        let rewrites = record.history.rewrites(online);
+        if !rewrites.is_empty() {
+            // They change the online record, so the rest is left to the next round.
+            return (rewrites.into_iter().map(|rewrite| self.patch_write(record, rewrite)).collect(), Vec::new());
+        }
+        let write = || self.online_write(record, online, changes_version, changes_values);
+        (Vec::from_iter(replaces_online.then(write)), plan.markers)
     }
 
-    fn online_write(&self, record: &Record, online: &OnlineState, changes_version: bool) -> RevertWrite {
-        let hard_delete = record.history.online_hard_delete();
-        if let Some(dropped) = online.newest_delete_stamp
-            && !changes_version
-            && !record.history.has_events_of(online)
+    fn online_write(
+        &self,
+        record: &Record,
+        online: &OnlineState,
+        changes_version: bool,
+        changes_values: bool,
+    ) -> RevertWrite {
+        let (history, changed_at) = (&record.history, online.changed_at);
+        let hard_delete = history.online_hard_delete();
+        if let Some(dropped) = online.newest_delete_stamp.filter(|_| !changes_values && !history.has_events_of(online))
         {
-            let target = RevertTarget::DropDelete { changed_at: online.changed_at, dropped, hard_delete };
             // The shard ignores the event time of this write.
-            return self.write(record, 0, None, None, target);
+            return self.write(
+                record,
+                &record.times[0],
+                None,
+                None,
+                RevertTarget::DropDelete { changed_at, dropped, hard_delete },
+            );
         }
-        let kept = online.version.filter(|_| !changes_version).and_then(|version| record.history.index_of(version));
-        let version = kept.or_else(|| record.history.online_version());
+        let kept = online.version.filter(|_| !changes_version).and_then(|version| history.index_of(version));
+        let is_deleted =
+            |index: &usize| !changes_version && history.stays_deleted(online, history.events[*index].version);
+        let version = kept.or_else(|| history.online_version().filter(|index| !is_deleted(index)));
         // Without a version, the marker is a deleted row. It must be at a time at which the record does not exist.
-        let index = version.or_else(|| record.history.newest_that_stays()).unwrap_or(0);
-        let event = &record.history.events[index];
-        let target = RevertTarget::Online { changed_at: online.changed_at, origin: event.version.stamp, hard_delete };
-        let source = version.filter(|_| event.operation == Operation::Put);
-        let write = self.write(record, index, source, source.and(event.ttl_seconds), target);
+        let index = version.or_else(|| history.newest_that_stays()).unwrap_or(0);
+        let event = &history.events[index];
+        let with_values = |(index, patch): (usize, Patch)| {
+            let values = self.only(&history.events[index], &patch.features);
+            (patch, self.named_values(record, &record.times[index], values))
+        };
+        let target = RevertTarget::Online {
+            changed_at,
+            origin: event.version.stamp,
+            hard_delete,
+            dropped_patches: history.dropped_patches(online),
+            patches: history
+                .standing_patches(online, version.map(|_| event.version))
+                .into_iter()
+                .map(with_values)
+                .collect(),
+        };
+        let put = version.map(|_| event).filter(|event| event.operation == Operation::Put);
+        let (values, ttl_seconds) = (put.map(|put| put.values.clone()), put.and_then(|put| put.ttl_seconds));
+        let write = self.write(record, &record.times[index], values, ttl_seconds, target);
         RevertWrite { kind: if version.is_some() { write.kind } else { WriteKind::HardDelete }, ..write }
     }
 
     fn marker_write(&self, record: &Record, marker: &Marker) -> RevertWrite {
         let target = RevertTarget::History { reverted: record.history.events[marker.reverted].version.stamp };
-        self.write(record, marker.reverted, marker.source, marker.ttl_seconds, target)
+        self.write(record, &record.times[marker.at], marker.values.clone(), marker.ttl_seconds, target)
     }
 
-    /// A put of the values of the event `source`, or else a soft delete, at the event time of the event `at`.
+    fn patch_write(
+        &self,
+        record: &Record,
+        Rewrite { update, event_time, features, is_online }: Rewrite,
+    ) -> RevertWrite {
+        let (event, features) = (&record.history.events[update], Named::patch(self.group, features).features);
+        let time = match event.counts_from_write {
+            true => event_time.text(self.group.event_time_feature().kind).into(),
+            false => record.times[update].clone(),
+        };
+        let values = self.only(event, &features);
+        self.write(record, &time, Some(values), event.ttl_seconds, RevertTarget::Patch { features, is_online })
+    }
+
+    /// The values that an event has for some features and for the key.
+    fn only(&self, event: &Event, features: &[FeatureOrdinal]) -> Vec<Option<RawValue>> {
+        let is_wanted =
+            |feature: &FeatureOrdinal| features.binary_search(feature).is_ok() || self.group.is_key(*feature);
+        self.ordinals
+            .iter()
+            .zip(&event.values)
+            .map(|(feature, value)| value.clone().filter(|_| is_wanted(feature)))
+            .collect()
+    }
+
+    /// A put of some values, or else a soft delete.
     fn write(
         &self,
         record: &Record,
-        at: usize,
-        source: Option<usize>,
+        time: &RawValue,
+        values: Option<Vec<Option<RawValue>>>,
         ttl_seconds: Option<u64>,
         target: RevertTarget,
     ) -> RevertWrite {
-        let features = self.group.schema.features();
-        let mut values =
-            source.map_or_else(|| vec![None; features.len()], |source| record.history.events[source].values.clone());
-        respell_for_put(features, &mut values);
-        values[self.group.schema.index_of(self.group.record_identifier)] = Some(record.identifier.clone().into());
-        if self.group.event_time != self.group.record_identifier {
-            values[self.group.schema.index_of(self.group.event_time)] = Some(record.times[at].clone());
-        }
         RevertWrite {
             group: Arc::clone(self.group),
-            kind: if source.is_some() { WriteKind::Put } else { WriteKind::SoftDelete },
-            values: features
-                .iter()
-                .zip(values)
-                .filter_map(|(feature, value)| Some((feature.name.clone(), value?)))
-                .collect(),
+            kind: if values.is_some() { WriteKind::Put } else { WriteKind::SoftDelete },
+            values: self.named_values(record, time, values.unwrap_or_else(|| vec![None; self.ordinals.len()])),
             ttl_seconds,
             target,
             write_id: WriteId(self.router.runtime().random_id()),
         }
+    }
+
+    /// Adds the identifier and the event time, and gives each value the name of its feature.
+    fn named_values(
+        &self,
+        record: &Record,
+        time: &RawValue,
+        mut values: Vec<Option<RawValue>>,
+    ) -> Vec<(String, RawValue)> {
+        let features = self.group.schema.features();
+        respell_for_put(features, &mut values);
+        values[self.group.schema.index_of(self.group.record_identifier)] = Some(record.identifier.clone().into());
+        if self.group.event_time != self.group.record_identifier {
+            values[self.group.schema.index_of(self.group.event_time)] = Some(time.clone());
+        }
+        features.iter().zip(values).filter_map(|(feature, value)| Some((feature.name.clone(), value?))).collect()
     }
 }
 
@@ -281,8 +344,8 @@ fn example(group: &FeatureGroup, record: &Record, marker: &Marker) -> RevertChan
         let text = value.clone()?.into_texts().join(", ");
         Some(text[..text.floor_char_boundary(VALUE_LEN_MAX)].to_owned())
     };
-    let reverted = &record.history.events[marker.reverted];
-    let restored = marker.source.iter().flat_map(|source| &record.history.events[*source].values);
+    let reverted = &record.history.events[marker.at];
+    let restored = marker.values.iter().flatten();
     let changed =
         group.schema.features().iter().zip(reverted.values.iter().zip(restored)).filter(|(_, (old, new))| old != new);
     let values = changed.map(|(feature, (old, new))| ValueChange {
@@ -294,6 +357,6 @@ fn example(group: &FeatureGroup, record: &Record, marker: &Marker) -> RevertChan
         record: record.identifier.clone(),
         event_time: reverted.version.event_time.to_string(),
         values: values.take(EXAMPLE_VALUES_MAX).collect(),
-        deletes: marker.source.is_none(),
+        deletes: marker.values.is_none(),
     }
 }

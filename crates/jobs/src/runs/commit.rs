@@ -58,7 +58,8 @@ impl Runs {
             context.check_exists(view)?;
             let id = format!("run-{}-{:08x}", job.id, context.runtime.random_id() as u32);
             let principal = job.caller.principal().map(|it| Arc::clone(it.name()));
-            let mut load = context.intact_table(view).await?.begin_load(&id, principal, true, memory.size()).await?;
+            let mut load =
+                context.intact_table(view).await?.begin_load(&id, principal, (true, None), memory.size()).await?;
             // A later purge makes the commit fail.
             job.check_no_purge().await?;
             let before = load.runs().clone();
@@ -157,7 +158,7 @@ impl Commit<'_> {
     async fn write(&mut self, features: Vec<ArrayRef>, end: i64) -> Result<(), Error> {
         let event_times = vec![EventTime::from_parts(self.view.as_scheduled()?.due_at(end), 0)?; features[0].len()];
         if !event_times.is_empty() {
-            self.load.write(&LoadRows { features, event_times, merged: None }).await?;
+            self.load.write(&LoadRows { features, event_times }).await?;
         }
         Ok(())
     }

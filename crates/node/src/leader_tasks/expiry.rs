@@ -12,6 +12,7 @@ use granary_catalog::CatalogView;
 use granary_online_store::{ExpiredRecord, ScanPage, SweepPlan, SweepSettings, SweptGroup};
 use granary_proto::convert::write_to_wire;
 use granary_proto::internal::{self, DeadCell, ForgetDeadCells, shard_command::Command, write_outcome::Status};
+use granary_proto::v12;
 use granary_types::{
     Error, ErrorKind, FeatureGroupStatus, Idempotency, NodeId, RecordIdentifier, Targets, Write, WriteId, WriteKind,
 };
@@ -217,20 +218,21 @@ fn expiry(replica: &Replica, view: &CatalogView, record: ExpiredRecord) -> Optio
     let row = granary_row::encode_delete(group, &identifier, &event_time);
     let row = row.inspect_err(|error| tracing::error!(%error, group = group.name, "expired record cannot be removed"));
     let id = WriteId(replica.runtime().random_id());
-    Some(write_to_wire(&Write {
+    let write = write_to_wire(&Write {
         id,
         idempotency: Idempotency::of_unique(id),
         stamped_feature: None,
-        kept: None,
+        named: None,
         slot: record.slot,
         epoch: replica.store().owner_epoch(record.slot)?,
         group: record.group,
         record: identifier,
         event_time: record.expires_at,
-        kind: WriteKind::Expiry { based_on: record.changed_at },
+        kind: WriteKind::Expiry { changed_at: record.changed_at },
         targets: Targets { online: true, offline: group.offline.is_some() },
         invoked_at_us: replica.runtime().now_micros(),
         row: row.ok()?,
         principal: None,
-    }))
+    });
+    Some(if view.membership().cluster_version == v12::VERSION { v12::downgrade(write, Vec::new, 0) } else { write })
 }

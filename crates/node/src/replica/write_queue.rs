@@ -6,9 +6,6 @@
 //! refused as overloaded, without any effect.
 //!
 //! Bulk writes have a batcher of their own, so that a put does not queue behind them, and must pass `bulk_admission.rs`.
-//!
-//! Updates that lost a race (`retry_updates.rs`) are merged here once more, while no entry of this queue is in flight:
-//! nothing can be written to their records in between.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,15 +15,15 @@ use futures::future::Either;
 use granary_consensus::{Group, ProposeError};
 use granary_online_store::{Pressure, ShardStore, check_piece};
 use granary_proto::internal::{self, refused_writes::Cause, shard_command::Command, write_outcome::Status};
+use granary_proto::v12;
 use granary_runtime::{BatchLimits, Batcher, MemoryPressure, MemoryUse, QueueFull, Runtime};
 use granary_types::{Error, ErrorKind, NodeId, ShardId};
 use parking_lot::Mutex;
 use prost::Message;
-use tokio::sync::{OwnedSemaphorePermit, RwLock, Semaphore, oneshot};
+use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
 use crate::replica::bulk_admission::{BulkAdmission, BulkPermit, BulkRequest};
 use crate::replica::error::{ReplicaError, propose_error};
-use crate::replica::merge_updates::MergedBatch;
 use crate::{Metrics, Settings};
 
 /// How long an entry waits while memory is short.
@@ -64,8 +61,6 @@ type Permit = Either<OwnedSemaphorePermit, BulkPermit>;
 
 struct WriteRequest {
     writes: Vec<internal::Write>,
-    /// The writes are updates, to be merged while no entry is in flight.
-    unmerged: bool,
     responder: oneshot::Sender<Result<AppliedWrites, ReplicaError>>,
     /// The share of the queue's bytes that the writes take until they have their outcomes.
     _permit: Permit,
@@ -105,7 +100,7 @@ impl WriteQueue {
             stall_timeout: None,
             yields_before_send: 0,
         };
-        let (entry_bytes_max, memory) = (settings.entry_bytes_max, settings.memory.clone());
+        let memory = settings.memory.clone();
         let bulk =
             Arc::new(BulkAdmission::new(group.clone(), Arc::clone(&store), memory.clone(), Arc::clone(&metrics)));
         let committer = Committer {
@@ -114,8 +109,6 @@ impl WriteQueue {
             store,
             memory: settings.memory.clone(),
             metrics: Arc::clone(&metrics),
-            entry_bytes_max,
-            in_flight: RwLock::default(),
             shortage: Mutex::default(),
         };
         let committer = Arc::new(committer);
@@ -153,24 +146,25 @@ impl WriteQueue {
     /// # Errors
     /// `NotLeader`; `Overloaded` when the queue is full or the process is short of memory; `Unknown` when the entry may or may not be committed.
     pub async fn submit(&self, writes: Vec<internal::Write>) -> Result<AppliedWrites, ReplicaError> {
-        self.enqueue(writes, false).await
+        if self.memory.pressure() == MemoryPressure::Critical {
+            let node = self.committer.group.node();
+            self.committer.count_refused(Cause::Memory, node, writes.len());
+            return Err(overloaded(&format!(
+                "a node of the shard is short of memory: node={}",
+                node.map_or(0, |it| it.0)
+            )));
+        }
+        let bytes = encoded_len(&writes);
+        let permit =
+            self.reserve(bytes).inspect_err(|_| self.committer.count_refused(Cause::QueueFull, None, writes.len()))?;
+        self.send(writes, bytes, Either::Left(permit)).await
     }
 
-    /// Merges updates into their records while no entry of this queue is in flight, proposes them, and returns after
-    /// they were applied. Of several updates of one record the first is applied and the others are `RACED`; so are
-    /// updates that do not fit into the entry.
-    ///
-    /// # Errors
-    /// As [`Self::submit`].
-    pub async fn submit_unmerged(&self, updates: Vec<internal::Write>) -> Result<AppliedWrites, ReplicaError> {
-        self.enqueue(updates, true).await
-    }
-
-    /// Like [`Self::submit`], for puts and deletes that yield to other writes.
+    /// Like [`Self::submit`], for writes that yield to other writes.
     pub(crate) async fn submit_bulk(&self, writes: Vec<internal::Write>) -> Result<AppliedWrites, ReplicaError> {
         let (bytes, has_events) = (encoded_len(&writes), writes.iter().any(|write| write.offline));
         let permit = self.admit(BulkRequest { bytes: bytes as u64, has_events, has_write_ids: true }).await?;
-        self.send(writes, bytes, false, Either::Right(permit)).await
+        self.send(writes, bytes, Either::Right(permit)).await
     }
 
     /// Proposes a piece of a bulk load as an entry of its own, and returns after it was applied.
@@ -178,10 +172,9 @@ impl WriteQueue {
     /// # Errors
     /// `Invalid` for a malformed piece, and those of [`Self::submit`].
     pub(crate) async fn load(&self, piece: internal::LoadPiece) -> Result<internal::LoadReply, ReplicaError> {
-        let (Committer { runtime, group, in_flight, .. }, rows) = (&*self.committer, piece.rows.len() as u64);
+        let (Committer { runtime, group, .. }, rows) = (&*self.committer, piece.rows.len() as u64);
         let _permit = self.admit_bulk(piece.encoded_len()).await?;
         check_piece(&piece).map_err(ReplicaError::Failed)?;
-        let _shared = in_flight.read().await;
         let command = Some(Command::Load(internal::LoadPiece { stamp: runtime.now_nanos(), ..piece }));
         let command = Bytes::from(internal::ShardCommand { command }.encode_to_vec());
         let reply = decode_reply(&group.propose(command).await.map_err(propose_error)?.reply)?.load;
@@ -219,32 +212,16 @@ impl WriteQueue {
         Arc::clone(&self.bytes).try_acquire_many_owned(permits).map_err(|_| queue_full())
     }
 
-    async fn enqueue(&self, writes: Vec<internal::Write>, unmerged: bool) -> Result<AppliedWrites, ReplicaError> {
-        if self.memory.pressure() == MemoryPressure::Critical {
-            let node = self.committer.group.node();
-            self.committer.count_refused(Cause::Memory, node, writes.len());
-            return Err(overloaded(&format!(
-                "a node of the shard is short of memory: node={}",
-                node.map_or(0, |it| it.0)
-            )));
-        }
-        let bytes = encoded_len(&writes);
-        let permit =
-            self.reserve(bytes).inspect_err(|_| self.committer.count_refused(Cause::QueueFull, None, writes.len()))?;
-        self.send(writes, bytes, unmerged, Either::Left(permit)).await
-    }
-
     async fn send(
         &self,
         writes: Vec<internal::Write>,
         bytes: usize,
-        unmerged: bool,
         permit: Permit,
     ) -> Result<AppliedWrites, ReplicaError> {
         let batcher = if matches!(permit, Either::Left(_)) { &self.batcher } else { &self.bulk_batcher };
         let count = writes.len();
         let (responder, response) = oneshot::channel();
-        let request = WriteRequest { writes, unmerged, responder, _permit: permit };
+        let request = WriteRequest { writes, responder, _permit: permit };
         batcher.submit(request, count, bytes).map_err(|QueueFull| {
             self.committer.count_refused(Cause::QueueFull, None, count);
             queue_full()
@@ -275,9 +252,6 @@ struct Committer {
     store: Arc<ShardStore>,
     memory: MemoryUse,
     metrics: Arc<Metrics>,
-    entry_bytes_max: usize,
-    /// Read-locked by each entry in flight, write-locked by one that merges updates.
-    in_flight: RwLock<()>,
     shortage: Mutex<Option<MemoryShortage>>,
 }
 
@@ -286,13 +260,7 @@ impl Committer {
         self.throttle().await;
         // A caller that has given up by now will retry, and its first attempt need not go through the Raft log too.
         batch.retain(|request| !request.responder.is_closed());
-        if batch.iter().any(|request| request.unmerged) {
-            let _alone = self.in_flight.write().await;
-            // First in the entry, so that no other write of the entry precedes them.
-            batch.sort_by_key(|request| !request.unmerged);
-            self.propose(batch).await;
-        } else if !batch.is_empty() {
-            let _shared = self.in_flight.read().await;
+        if !batch.is_empty() {
             self.propose(batch).await;
         }
     }
@@ -335,44 +303,17 @@ impl Committer {
         self.group.spec().group.to_string()
     }
 
-    /// Combines the requests into one entry, with their updates merged, and returns it with a pending response for each
-    /// request. Returns `None` when the store has failed; then every request was answered with the error.
-    async fn merge(&self, batch: Vec<WriteRequest>) -> Option<(Vec<internal::Write>, Vec<PendingResponse>)> {
-        let (mut writes, mut counts, mut responses) = (Vec::new(), Vec::new(), Vec::with_capacity(batch.len()));
-        for WriteRequest { writes: mut requested, responder, _permit, .. } in batch {
-            counts.push(requested.len());
-            writes.append(&mut requested);
-            responses.push(PendingResponse { settled: Vec::new(), responder, _permit });
-        }
-        match MergedBatch::merge(&self.runtime, &self.store, self.entry_bytes_max, writes).await {
-            Ok(MergedBatch { entry, outcomes }) => {
-                let mut outcomes = outcomes.into_iter();
-                for (response, count) in responses.iter_mut().zip(counts) {
-                    response.settled = outcomes.by_ref().take(count).collect();
-                }
-                Some((entry, responses))
-            }
-            Err(error) => {
-                responses.into_iter().for_each(|response| response.fail(error.clone()));
-                None
-            }
-        }
-    }
-
     /// Proposes the writes in one entry, and gives each request its outcomes after the entry was applied.
     async fn propose(&self, batch: Vec<WriteRequest>) {
-        let Some((writes, responses)) = self.merge(batch).await else { return };
-        if writes.is_empty() {
-            let index = self.group.applied_index();
-            responses
-                .into_iter()
-                .for_each(|response| response.send(index, EntryTimes::default(), &mut std::iter::empty()));
-            return;
+        let (mut writes, mut responses) = (Vec::new(), Vec::with_capacity(batch.len()));
+        for WriteRequest { writes: mut requested, responder, _permit } in batch {
+            responses.push(PendingResponse { count: requested.len(), responder, _permit });
+            writes.append(&mut requested);
         }
         self.metrics.writes_per_entry.observe(writes.len() as f64);
         let (count, change_log_budget, short_node) = (writes.len(), self.store.change_log_budget(), self.short_node());
         let command =
-            Command::Write(internal::WriteBatch { stamp: self.runtime.now_nanos(), writes, change_log_budget });
+            v12::command_of(internal::WriteBatch { stamp: self.runtime.now_nanos(), writes, change_log_budget });
         let command = Bytes::from(internal::ShardCommand { command: Some(command) }.encode_to_vec());
         let proposed_at = self.runtime.instant();
         let result = self.group.propose(command).await;
@@ -395,8 +336,7 @@ impl Committer {
 
 /// The response to a [`WriteRequest`] whose writes are being proposed.
 struct PendingResponse {
-    /// For each write of the request: its outcome if it is not part of the entry, else `None`.
-    settled: Vec<Option<internal::WriteOutcome>>,
+    count: usize,
     responder: oneshot::Sender<Result<AppliedWrites, ReplicaError>>,
     _permit: Permit,
 }
@@ -404,7 +344,7 @@ struct PendingResponse {
 impl PendingResponse {
     /// Sends the response. Takes the outcomes of this request's writes from those of the entry.
     fn send(self, index: u64, times: EntryTimes, outcomes: &mut impl Iterator<Item = internal::WriteOutcome>) {
-        let mine = self.settled.into_iter().map_while(|settled| settled.or_else(|| outcomes.next())).collect();
+        let mine = outcomes.take(self.count).collect();
         // The caller may no longer be waiting; the write stands.
         drop(self.responder.send(Ok(AppliedWrites { index, outcomes: mine, times })));
     }

@@ -16,9 +16,10 @@ use granary_proto::internal::{
     self, read_index_response, shard_list_response, shard_load_response, shard_read_response, shard_source_response,
     shard_write_response,
 };
+use granary_proto::v12;
 use granary_runtime::Runtime;
 use granary_transport::{ClusterCheck, Services, methods};
-use granary_types::{Error, NodeId, ShardId};
+use granary_types::{Error, ErrorKind, NodeId, ShardId};
 use prost::Message;
 use tokio::sync::watch;
 use tokio::time::Instant;
@@ -27,7 +28,6 @@ use tonic::{Request, Response, Status};
 use super::{no_replica, not_leader, read_index_at};
 use crate::Metrics;
 use crate::replica::error::{ReplicaError, propose_error};
-use crate::replica::merge_updates::{check_from_router, is_update};
 use crate::replica::registry::Replicas;
 use crate::replica::write_queue::EntryTimes;
 use crate::replica::{Replica, TREE_READS_INLINE_MAX};
@@ -69,8 +69,7 @@ impl ShardService {
     }
 
     fn reading_replica(&self, shard: u32) -> Result<Arc<Replica>, ReplicaError> {
-        self.replica(shard)
-            .map_err(|status| ReplicaError::Failed(Error::new(granary_types::ErrorKind::Unavailable, status.message())))
+        self.replica(shard).map_err(|status| ReplicaError::Failed(Error::new(ErrorKind::Unavailable, status.message())))
     }
 
     /// The read index of the shard's leader, which is on `node`.
@@ -93,7 +92,7 @@ impl ShardService {
         replica.wait_applied(index).await?;
         let runtime = replica.runtime().clone();
         runtime.blocking(move || replica.list(&request)).await.unwrap_or_else(|error| {
-            Err(ReplicaError::Failed(Error::new(granary_types::ErrorKind::Internal, format!("list records: {error}"))))
+            Err(ReplicaError::Failed(Error::new(ErrorKind::Internal, format!("list records: {error}"))))
         })
     }
 
@@ -113,29 +112,19 @@ impl ShardService {
         &self,
         request: internal::ShardWriteRequest,
     ) -> Result<internal::ShardWriteResponse, Status> {
-        if request.writes.is_empty() || request.writes.len() > WRITES_MAX {
+        if !(1..=WRITES_MAX).contains(&(request.writes.len() + request.writes_v12.len())) {
             return Err(Status::invalid_argument(format!("a call takes 1 to {WRITES_MAX} writes")));
         }
-        for write in &request.writes {
-            // A write that cannot be decoded must never enter the Raft log.
-            granary_proto::convert::write_from_wire(write.clone()).map_err(|error| status_of(&error))?;
-            check_from_router(write).map_err(|error| status_of(&error))?;
-        }
+        let old = request.writes_v12.iter().try_for_each(|old| check_from_router(&v12::upgrade(old)?));
+        old.and_then(|()| request.writes.iter().try_for_each(check_from_router)).map_err(|error| status_of(&error))?;
         let replica = self.replica(request.shard)?;
         if request.is_best_effort {
             replica.check_room_for_best_effort().map_err(|error| status_of(&error))?;
         }
         let began = self.runtime.instant();
-        let written = if request.writes.iter().any(is_update) {
-            // A merge reads rows, so it gets a task.
+        let written = if request.writes.is_empty() {
             let runtime = replica.runtime().clone();
-            let write = async move {
-                match request.is_bulk {
-                    true => replica.write_bulk(request.writes).await,
-                    false => replica.write(request.writes).await,
-                }
-            };
-            Box::pin(runtime.run(write)).await
+            Box::pin(runtime.run(async move { replica.write_v12(request.writes_v12, request.is_bulk).await })).await
         } else if request.is_bulk {
             Box::pin(replica.write_bulk(request.writes)).await
         } else {
@@ -371,5 +360,13 @@ impl Shard for ShardService {
             Err(ReplicaError::Failed(error)) => return Err(status_of(&error)),
         };
         Ok(Response::new(internal::ReadIndexResponse { result: Some(result) }))
+    }
+}
+
+/// A write that cannot be decoded must never enter the Raft log.
+fn check_from_router(write: &internal::Write) -> Result<(), Error> {
+    match granary_proto::convert::write_from_wire(write)?.kind {
+        granary_types::WriteKind::Expiry { .. } => Err(Error::invalid("only a shard's leader removes expired records")),
+        _ => Ok(()),
     }
 }

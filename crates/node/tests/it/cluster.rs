@@ -412,6 +412,7 @@ pub(crate) fn put(id: u128, record: &str, value: i64) -> Write {
         online: true,
         offline: true,
         row: Bytes::from(format!("row of write {id}")),
+        kind: Some(granary_proto::internal::write::Kind::Put(Default::default())),
         ..Write::default()
     }
 }

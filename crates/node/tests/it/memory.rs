@@ -82,7 +82,7 @@ async fn bulk_writes_wait_for_the_memory_of_a_follower_while_it_responds() {
     let (follower, mut client) = ((leader + 1) % 3, ShardClient::new(cluster.client(leader).channel));
     let mut write = async |is_bulk| {
         let writes = vec![Write { offline: false, ..put(1, "a", 1) }];
-        client.write(ShardWriteRequest { shard: SHARD.0, writes, is_bulk, is_best_effort: false }).await
+        client.write(ShardWriteRequest { shard: SHARD.0, writes, is_bulk, ..Default::default() }).await
     };
     cluster.memory(follower).record(950);
     let is_memory = |refused: tonic::Status| refused.message().contains("reason=memory");

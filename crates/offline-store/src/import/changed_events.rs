@@ -17,7 +17,7 @@ use crate::file_tags::FileTags;
 use crate::markers::Markers;
 use crate::parquet_reader::{open_committed, read_columns};
 use crate::table_file::complete;
-use crate::{EVENT_TIME, Error, IS_DELETED, OPERATION, OfflineTable, Operation, REVERTED_STAMP};
+use crate::{EVENT_TIME, Error, FEATURES, IS_DELETED, OPERATION, OfflineTable, Operation, REVERTED_STAMP};
 
 impl OfflineTable {
     /// Checks the files that other Delta writers have committed, and that no scan has accepted yet. A handle and its clones read a
@@ -49,7 +49,8 @@ impl OfflineTable {
     async fn check_events_of(&self, path: &Path) -> Result<Markers, Error> {
         let (store, feature) = (self.delta.object_store(), &self.group.event_time_feature().name);
         let Some((meta, footer)) = open_committed(&store, path).await? else { return Ok(Markers::ANY) };
-        let is_wanted = |name: &str| [feature, EVENT_TIME, IS_DELETED, OPERATION, REVERTED_STAMP].contains(&name);
+        let is_wanted =
+            |name: &str| [feature, EVENT_TIME, FEATURES, IS_DELETED, OPERATION, REVERTED_STAMP].contains(&name);
         let (mut batches, mut markers) = (read_columns(&store, &meta, footer, is_wanted)?, Markers::default());
         while let Some(batch) = batches.try_next().await? {
             if has_changed_event(&self.group, &complete(&self.group, &batch, None, None, is_wanted)?) {

@@ -10,9 +10,9 @@ use granary_ingest::{
     TIME_DIRECTORIES, check_pandas_index, is_int96, partition_columns, table_in_store, with_exact_int96,
 };
 use granary_types::feature_group::check_feature_name;
-use granary_types::{EventTime, FeatureGroup, WriteStamp};
+use granary_types::{FeatureGroup, WriteStamp};
 use object_store::ObjectMeta;
-use parquet::arrow::arrow_reader::{ArrowReaderMetadata, ArrowReaderOptions};
+use parquet::arrow::arrow_reader::ArrowReaderMetadata;
 use parquet::file::metadata::ParquetMetaData;
 
 use super::check_pages::reserve_memory;
@@ -36,7 +36,6 @@ pub(super) struct ExternalFile {
     pub(super) rows: u64,
     /// From the earliest to the latest `write_time` of its rows, if some row has one.
     pub(super) write_times: Option<RangeInclusive<WriteStamp>>,
-    pub(super) newest_event: Option<EventTime>,
     /// The statistics for the `add` action.
     pub(super) stats: String,
     /// If the file has gone back to an earlier content: the import stamp and the time to live that this content had.
@@ -76,7 +75,7 @@ pub(super) async fn check_file(
         return Err(Rejection::copy());
     }
     let _memory = reserve_memory(memory, store, meta, &footer).await?;
-    let metadata = ArrowReaderMetadata::try_new(footer, ArrowReaderOptions::new())?;
+    let metadata = granary_ingest::with_arrow_schema(footer)?;
     if let Err(reason) = check_columns(metadata.schema(), group) {
         let example = example_event_time(store, meta, metadata, group).await;
         let advice =
@@ -103,7 +102,6 @@ pub(super) async fn check_file(
         content_crc32,
         rows,
         write_times: checked.write_times,
-        newest_event: checked.newest_event,
         stats: checked.statistics.to_json(),
         earlier_import: None,
     })

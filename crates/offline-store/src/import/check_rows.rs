@@ -108,7 +108,6 @@ pub(super) struct RowChecker {
     rows: usize,
     /// From the earliest to the latest `write_time`, if some row has one.
     pub(super) write_times: Option<RangeInclusive<WriteStamp>>,
-    pub(super) newest_event: Option<EventTime>,
     pub(super) statistics: Statistics,
 }
 
@@ -129,8 +128,7 @@ pub(super) async fn check_rows(
     let mut batches = reader_of(store, meta, metadata, is_wanted).with_batch_size(CHECKED_ROWS).build()?;
     let mut size = DecodedSize::new(meta.size);
     let statistics = Statistics::new(group);
-    let mut checker =
-        RowChecker { group: group.clone(), times, rows: 0, write_times: None, newest_event: None, statistics };
+    let mut checker = RowChecker { group: group.clone(), times, rows: 0, write_times: None, statistics };
     while let Some(batch) = batches.next().await {
         let batch = batch?;
         size.add(batch.num_rows(), batch.columns().iter().map(decoded_len).sum())?;
@@ -182,7 +180,6 @@ impl RowChecker {
             let time = time.ok_or_else(|| wrong("it has no event time"))?;
             let time = EventTime::parse(event_time.kind, time).map_err(|error| wrong(&error.message))?;
             self.times.check(event_time.kind, time).map_err(|error| wrong(&error.message))?;
-            self.newest_event = self.newest_event.max(Some(time));
         }
         // Texts in ISO-8601 are no numbers, so the first of them ends the check.
         let numbers = event_times.as_string::<i32>().iter().map_while(|time| EventTime::parse_seconds(time?).ok());

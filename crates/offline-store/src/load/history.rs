@@ -11,7 +11,7 @@ use std::ops::Range;
 use deltalake_core::kernel::{Action, Transaction};
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
-use granary_types::{Slot, WriteStamp};
+use granary_types::Slot;
 use object_store::ObjectStoreExt;
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
@@ -60,7 +60,7 @@ pub struct PastLoad {
     pub loaded_at_ms: u64,
     /// The write times of its rows, in microseconds since the Unix epoch.
     pub write_times_us: Range<i64>,
-    /// Whether its rows have copied values from the history.
+    /// Whether it is a merge.
     pub is_merge: bool,
     /// The number of rows that it has added to the table.
     pub rows: u64,
@@ -117,12 +117,6 @@ impl PastLoad {
     pub fn stream(&self) -> String {
         super::stream_of(&self.id)
     }
-}
-
-/// A stamp after all rows of a merge of these files, whose first row has the write time `first_us`. Each row takes at
-/// most one microsecond.
-pub fn merge_stamp(first_us: i64, files: &[LoadedFile]) -> WriteStamp {
-    WriteStamp((first_us.cast_unsigned() + files.iter().map(|file| file.rows).sum::<u64>()) * 1_000)
 }
 
 /// How far a load has come.

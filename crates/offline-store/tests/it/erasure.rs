@@ -44,9 +44,9 @@ async fn load_of_the_record(table: &OfflineTable) -> Load {
             _ => new_null_array(schema.field(index).data_type(), 1),
         }
     };
-    let mut load = table.begin_load("one", None, false, 0).await.expect("a load");
+    let mut load = table.begin_load("one", None, (false, None), 0).await.expect("a load");
     let features = (0..group.schema.features().len()).map(column).collect();
-    load.write(&LoadRows { features, event_times: vec![at(TIME)], merged: None }).await.expect("rows");
+    load.write(&LoadRows { features, event_times: vec![at(TIME)] }).await.expect("rows");
     load
 }
 

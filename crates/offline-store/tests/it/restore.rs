@@ -112,15 +112,15 @@ async fn a_rewind_must_take_back_what_loads_have_committed_later() {
     let source = own(&store, "old", 1, 1).await;
     let mut table = source.table(&group).await.expect("a table");
     let features = ["a", TIME].map(|text| Arc::new(StringArray::from(vec![text])) as ArrayRef).into();
-    let rows = LoadRows { features, event_times: vec![at(TIME)], merged: None };
+    let rows = LoadRows { features, event_times: vec![at(TIME)] };
     let record = LoadRecord {
         state: LoadState::OnlinePending,
         files: vec![LoadedFile::default()],
         fingerprint: None,
         again: true,
     };
-    let mut early = table.begin_load("early", None, true, 1 << 20).await.expect("begun");
-    let mut late = table.begin_load("late", None, true, 1 << 20).await.expect("begun");
+    let mut early = table.begin_load("early", None, (true, None), 1 << 20).await.expect("begun");
+    let mut late = table.begin_load("late", None, (true, None), 1 << 20).await.expect("begun");
     early.write(&rows).await.expect("written");
     late.write(&rows).await.expect("written");
     early.commit(record.clone()).await.expect("committed");

@@ -94,6 +94,7 @@ pub(crate) fn put(group: &FeatureGroup, stream: StreamId, sequence: u64, texts: 
         event_time: record.event_time,
         operation: Operation::Put,
         merged_stamp: None,
+        named: None,
         is_online: true,
         effective_stamp: None,
         write_id: WriteId(u128::from(sequence)),

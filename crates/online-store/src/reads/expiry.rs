@@ -8,13 +8,13 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes};
 use granary_proto::internal::{DeadCell, GroupCells};
-use granary_types::{EventTime, FeatureGroupId, Slot, Versioned, WriteStamp};
+use granary_types::{EventTime, FeatureGroupId, Slot, WriteStamp};
 
 use crate::inner::Inner;
 use crate::state_machine::group_cells::{recent, seconds};
 use crate::storage::cell::{self, PREFIX_LEN, StoredCell};
 use crate::storage::yielding::yielding;
-use crate::ttl::{expiry_of, has_passed};
+use crate::ttl::has_passed;
 use crate::{Error, ShardStore};
 
 /// A page ends after this many bytes.
@@ -173,10 +173,8 @@ impl Inner {
         horizon: Option<Horizon>,
     ) -> Result<(), Error> {
         let (decoded, changed_at) = (StoredCell::decode(key, stored)?, cell::changed_at(stored));
-        let (deleted_at, latest) = (decoded.newest_possible_delete_time(), decoded.cell.latest);
         let is_current = || self.rows.memory.read().get(key).is_none_or(|newest| newest == *stored);
-        if let Some(Versioned { version, value: Some(row) }) = &latest {
-            let expiry = expiry_of(version.event_time, row);
+        if let Some(expiry) = decoded.values().map(|values| values.expires_at()) {
             if let Some(expires_at) = expiry.filter(|expiry| has_passed(*expiry, expired_at) && is_current()) {
                 let (group, record) = (cell::group_id(key), Bytes::copy_from_slice(&key[PREFIX_LEN..]));
                 page.expired.push(ExpiredRecord { slot: slot_of(key), group, record, expires_at, changed_at });
@@ -184,8 +182,7 @@ impl Inner {
         } else if let Some(horizon) = horizon
             && !(horizon.keeps_online_only_deletes && cell::is_online_only_delete(stored))
             && seconds(changed_at) < horizon.change
-            && latest.is_none_or(|latest| latest.version.event_time.seconds() < horizon.event)
-            && deleted_at.is_none_or(|time| time.seconds() < horizon.event)
+            && decoded.newest_time().max(decoded.newest_delete_time()).is_none_or(|time| time.seconds() < horizon.event)
             && is_current()
         {
             page.dead.push(DeadCell { key: Bytes::copy_from_slice(key), changed_at: changed_at.0 });

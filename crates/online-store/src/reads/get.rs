@@ -5,12 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
+use granary_proto::convert::patch_to_wire;
 use granary_proto::internal::{HardDelete, RecordKey, RowResult, row_result::Status};
 use granary_types::{Epoch, FeatureGroupId, FeatureOrdinal, Slot};
 
 use crate::inner::Inner;
 use crate::state_machine::views::OpenViews;
-use crate::storage::cell::{self, StoredCell};
+use crate::storage::cell::{self, Patches, StoredCell};
 use crate::storage::rows::LOOKUP_BATCH_KEYS;
 use crate::{Error, ShardStore};
 
@@ -132,14 +133,18 @@ fn complete_from(views: &[Option<Arc<OpenViews>>; 2], view: u32) -> Option<i64> 
 
 /// The result of reading a stored cell.
 fn row_result(key: &[u8], stored: &Bytes, projection: &[FeatureOrdinal]) -> Result<RowResult, Error> {
-    let stored = StoredCell::decode(key, stored)?;
+    Ok(result_of(key, StoredCell::decode(key, stored)?, projection))
+}
+
+/// The result of reading a cell.
+pub(super) fn result_of(key: &[u8], stored: StoredCell, projection: &[FeatureOrdinal]) -> RowResult {
     let hard_deletes = stored.hard_deletes().map(|delete| HardDelete {
         event_seconds: delete.event_time.seconds(),
         event_nanos: delete.event_time.subsec_nanos(),
         stamp: delete.stamp.0,
     });
     let hard_deletes = hard_deletes.collect();
-    let StoredCell { cell, is_expired, is_reverted, origin, .. } = stored;
+    let StoredCell { cell, patches, is_expired, is_reverted, origin, .. } = stored;
     let version = cell.latest.as_ref().map(|latest| latest.version);
     let without_row = RowResult {
         event_seconds: version.map_or(0, |version| version.event_time.seconds()),
@@ -152,7 +157,15 @@ fn row_result(key: &[u8], stored: &Bytes, projection: &[FeatureOrdinal]) -> Resu
         hard_deletes,
         ..status(Status::NotFound)
     };
-    let Some(row) = cell.latest.and_then(|latest| latest.value) else { return Ok(without_row) };
+    let row = cell.latest.and_then(|latest| latest.value);
+    let (without_row, row) = match patches {
+        None => (without_row, row),
+        Some(Patches { list, row: patched, changed_at }) => {
+            let (patches, expired) = (list.iter().map(patch_to_wire).collect(), patched.is_none());
+            (RowResult { patches, patched_at: changed_at.0, has_put: row.is_some(), expired, ..without_row }, patched)
+        }
+    };
+    let Some(row) = row else { return without_row };
     let row = if projection.is_empty() {
         row
     } else {
@@ -161,11 +174,11 @@ fn row_result(key: &[u8], stored: &Bytes, projection: &[FeatureOrdinal]) -> Resu
             Err(error) => {
                 // The cell is intact, so every replica has this row, and stopping them all would not help.
                 tracing::error!(%error, ?key, "stored row cannot be projected");
-                return Ok(status(Status::Corrupt));
+                return status(Status::Corrupt);
             }
         }
     };
-    Ok(RowResult { status: Status::Found.into(), row, ..without_row })
+    RowResult { status: Status::Found.into(), row, ..without_row }
 }
 
 fn status(status: Status) -> RowResult {

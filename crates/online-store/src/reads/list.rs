@@ -10,15 +10,15 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use granary_proto::internal::shard_list_response::Result as Listed;
 use granary_proto::internal::{
-    ListedRecord, RecordPosition, RowResult, ShardListRequest, ShardListed, WrongSlot, row_result::Status,
+    ListedRecord, RecordPosition, ShardListRequest, ShardListed, WrongSlot, row_result::Status,
 };
-use granary_row::RowView;
 use granary_types::{Epoch, FeatureGroupId, FeatureOrdinal, Slot};
 
+use super::get::result_of;
 use crate::inner::Inner;
 use crate::storage::cell::{self, PREFIX_LEN, StoredCell};
 use crate::storage::rows::ScanCursors;
-use crate::update::has_expired;
+use crate::ttl::has_passed;
 use crate::{Error, ShardStore};
 
 /// The most work of one call, in cells read. Seeking the first key of a slot counts as several.
@@ -137,43 +137,19 @@ impl<'a> ListPage<'a> {
     fn add(&mut self, key: &Bytes, stored: &Bytes) -> Result<(), Error> {
         self.work += 1;
         self.position.record = key.slice(PREFIX_LEN..);
-        let StoredCell { cell, is_expired, .. } = StoredCell::decode(key, stored)?;
-        let Some(latest) = cell.latest.filter(|_| !is_expired) else { return Ok(()) };
-        let Some(row) = latest.value else {
-            if self.request.soft_deleted {
-                self.listed.records.push(ListedRecord { place: Some(self.position.clone()), row: None });
+        let cell = StoredCell::decode(key, stored)?;
+        let is_listed = match cell.values() {
+            Some(values) => values.expires_at().is_none_or(|end| !has_passed(end, self.request.now_nanos)),
+            None => {
+                self.request.soft_deleted && cell.cell.latest.is_some() && !cell.is_expired && cell.patches.is_none()
             }
-            return Ok(());
         };
-        let event_time = latest.version.event_time;
-        let kept = RowView::open(&row).and_then(|view| {
-            let expired = has_expired(event_time, view.ttl_seconds(), self.request.now_nanos);
-            let row = match &self.projection {
-                None => Ok(None),
-                Some(all) if all.is_empty() => Ok(Some(row.clone())),
-                Some(wanted) => granary_row::project(&row, wanted).map(Some),
-            };
-            Ok((!expired).then_some(row?))
-        });
-        match kept {
-            Ok(Some(row)) => {
-                self.row_bytes += row.as_ref().map_or(0, Bytes::len);
-                let row = row.map(|row| RowResult {
-                    status: Status::Found.into(),
-                    row,
-                    event_seconds: event_time.seconds(),
-                    event_nanos: event_time.subsec_nanos(),
-                    stamp: latest.version.stamp.0,
-                    ..RowResult::default()
-                });
-                self.listed.records.push(ListedRecord { place: Some(self.position.clone()), row });
-            }
-            Ok(None) => {}
-            // The cell is intact, so every replica has this row, and the record exists whatever the row contains.
-            Err(error) => {
-                tracing::error!(%error, ?key, "stored row cannot be read for a listing");
-                self.listed.records.push(ListedRecord { place: Some(self.position.clone()), row: None });
-            }
+        if is_listed {
+            // The record exists also if its row cannot be projected.
+            let row = self.projection.as_ref().map(|projection| result_of(key, cell, projection));
+            let row = row.filter(|row| row.status() == Status::Found);
+            self.row_bytes += row.as_ref().map_or(0, |result| result.row.len());
+            self.listed.records.push(ListedRecord { place: Some(self.position.clone()), row });
         }
         Ok(())
     }

@@ -112,11 +112,9 @@ impl ShardStore {
     pub fn read_view_cells(&self, view: u32, mut cells: Vec<EntityCell>) -> Result<ViewResponse, Error> {
         let views = &self.inner.control.lock().views;
         for it in &mut cells {
-            it.cell = self
-                .inner
-                .live(&cell::view_key(it.slot, view, &it.entity))?
-                .map(|(_, bytes)| bytes)
-                .unwrap_or_default();
+            let key = cell::view_key(it.slot, view, &it.entity);
+            let stored = self.inner.rows.get(&key)?.map(|stored| StoredCell::decode(&key, &stored)).transpose()?;
+            it.cell = stored.and_then(|stored| stored.row().cloned()).unwrap_or_default();
         }
         let reply = Some(ViewReply { cursors: views.cursors.clone(), ..ViewReply::default() });
         Ok(ViewResponse {

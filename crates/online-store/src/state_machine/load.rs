@@ -3,18 +3,22 @@
 //! A loaded row has its version from the history, and may arrive long after its stamp. The record gets what it would
 //! have if the row had been put at that stamp. So pieces need no write ids, and may come again and in any order.
 
+use granary_proto::convert::ordinals_from_wire;
 use granary_proto::internal::write_outcome::Status;
 use granary_proto::internal::{LoadPiece, LoadReply, LoadedRow};
 use granary_row::RowView;
 use granary_types::{
-    ApiError, Epoch, EventTime, FeatureGroupId, RecordIdentifier, Slot, Version, WriteStamp, supersedes,
+    ApiError, Epoch, EventTime, FeatureGroupId, FeatureOrdinal, Patch, RecordIdentifier, Slot, Version, WriteStamp,
+    supersedes,
 };
 
-use super::apply::{Apply, is_in_doubt};
+use super::apply::Apply;
+use super::record::is_in_doubt;
 use crate::Error;
 use crate::storage::cell::{self, StoredCell};
 use crate::storage::sstable::reader::LastBlock;
 use crate::ttl::is_expired;
+use crate::v12::conditions;
 
 /// Checks a piece before it is proposed, because a malformed entry would stop all replicas.
 ///
@@ -24,6 +28,7 @@ pub fn check_piece(piece: &LoadPiece) -> Result<(), ApiError> {
     if !piece.rows.is_sorted_by(|one, next| (one.slot, &one.record) < (next.slot, &next.record)) {
         return Err(ApiError::invalid("the rows of a piece must ascend by slot and record"));
     }
+    ordinals_from_wire(&piece.patched_features)?;
     for row in &piece.rows {
         slot_and_version(row)?;
         RecordIdentifier::check(&row.record)?;
@@ -57,8 +62,9 @@ impl Apply<'_> {
         let (stamp, last_erasure) = (self.control.last_stamp.0, self.control.last_erasure.0);
         let mut reply = LoadReply { status: status.into(), stamp, last_erasure, ..LoadReply::default() };
         let mut last_block = LastBlock::default();
+        let patched = ordinals_from_wire(&piece.patched_features).map_err(|error| self.entry_error(error.message))?;
         for row in rows {
-            self.load_row(group, row, piece.is_merge, &mut last_block, &mut reply)?;
+            self.load_row(group, row, (piece.heeds_all_deletes, &patched), &mut last_block, &mut reply)?;
         }
         Ok(reply)
     }
@@ -90,7 +96,7 @@ impl Apply<'_> {
         &mut self,
         group: FeatureGroupId,
         row: LoadedRow,
-        is_merge: bool,
+        (heeds_all_deletes, patched): (bool, &[FeatureOrdinal]),
         last_block: &mut LastBlock,
         reply: &mut LoadReply,
     ) -> Result<(), Error> {
@@ -99,10 +105,10 @@ impl Apply<'_> {
         let key = cell::key(slot, group, &row.record);
         let stored = self.rows.get_uncached(&key, last_block)?;
         let old = stored.as_ref().map(|stored| StoredCell::decode(&key, stored)).transpose()?;
-        // A merge has left out the rows that forgotten hard deletes outrank.
-        let old =
-            old.unwrap_or_else(|| if is_merge { StoredCell::default() } else { self.control.groups.empty_cell(group) });
-        if !replaces(&version, &old, is_merge) {
+        let old = old.or_else(|| (!heeds_all_deletes).then(|| conditions::empty_cell(self.control, group)));
+        let old = old.unwrap_or_default();
+        let deletes = old.hard_deletes().filter(|delete| heeds_all_deletes || delete.stamp > version.stamp);
+        if !deletes.chain(old.put_version()).all(|other| supersedes(&version, &other)) {
             return Ok(());
         }
         let watermark = self.control.groups.online_only_watermark(group);
@@ -112,18 +118,22 @@ impl Apply<'_> {
             reply.refused_until = watermark;
             return Ok(());
         }
-        let new = old.write(now, Some(row.row));
-        let new = StoredCell { is_loaded: true, origin: Some(version.stamp), ..new };
-        self.control.put_cell(self.rows, key, stored.as_ref(), &new);
-        reply.stored_rows += 1;
+        let new = if patched.is_empty() {
+            let new = old.set_all(version, now.stamp, Some(row.row));
+            new.map(|new| Some(StoredCell { origin: Some(version.stamp), ..new }))
+        } else {
+            let ttl_seconds = RowView::ttl_seconds_of(&row.row);
+            old.patch(Patch { version, ttl_seconds, features: patched.to_vec() }, &row.row, now.stamp)
+        };
+        match new {
+            Ok(Some(new)) => {
+                self.control.put_cell(self.rows, key, stored.as_ref(), &StoredCell { is_loaded: true, ..new });
+                reply.stored_rows += 1;
+            }
+            Ok(None) => {}
+            // The cell is intact, so every replica has this row, and stopping them all would not help.
+            Err(error) => tracing::error!(%error, ?key, "stored row cannot be merged with a loaded row"),
+        }
         Ok(())
     }
-}
-
-/// Whether a loaded row is newer than the event that its record has, and than the hard deletes since the row's stamp.
-fn replaces(loaded: &Version, old: &StoredCell, is_merge: bool) -> bool {
-    let of_event = |version: Version| Version { stamp: old.origin.unwrap_or(version.stamp), ..version };
-    let latest = old.cell.latest.as_ref().map(|latest| of_event(latest.version));
-    let deletes = old.hard_deletes().filter(|delete| is_merge || delete.stamp > loaded.stamp);
-    deletes.chain(latest).all(|other| supersedes(loaded, &other))
 }

@@ -8,10 +8,10 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use granary_proto::convert::{view_from_wire, view_to_wire};
-use granary_proto::internal::{self as wire, SourceEvent, ViewState, ViewsState};
+use granary_proto::internal::{SourceEvent, ViewState, ViewsState};
 use granary_proto::v1;
 use granary_types::computed::WindowView;
-use granary_types::{Write, WriteKind, WriteStamp};
+use granary_types::{Write, WriteStamp};
 use granary_windows::{Cell, Layout, Malformed, nanos_of, record_hash};
 
 use super::outbox::Outbox;
@@ -58,20 +58,9 @@ pub(crate) struct Views {
 }
 
 impl Views {
-    /// Adds the last event of the change log to the outbox, if it is a put to the source of a view. Deletes and the
-    /// markers of reverts reach a view by its repair.
-    pub(crate) fn capture(
-        &mut self,
-        write: &Write,
-        message: &wire::Write,
-        sequence: u64,
-        stamp: WriteStamp,
-        budget: u64,
-    ) {
+    /// Adds the next event of the change log to the outbox, if its group is the source of a view.
+    pub(crate) fn capture(&mut self, write: &Write, sequence: u64, stamp: WriteStamp, budget: u64) {
         if self.open.values().any(|view| view.definition.source == write.group)
-            && matches!(write.kind, WriteKind::Put | WriteKind::Update { .. })
-            && message.reverted_stamp.is_none()
-            && message.revert.is_none()
             && let Some(time) = nanos_of(write.event_time)
         {
             self.outbox.push(SourceEvent {

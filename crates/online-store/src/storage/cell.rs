@@ -7,14 +7,16 @@
 //! | bytes | what |
 //! |---|---|
 //! | 16 | digest: xxh3-128 of everything that follows, seeded with xxh3-64 of the key |
-//! | 1 | format version, 4; plus 8 if it has the time of forgotten hard deletes; plus 16 for each earlier hard delete; plus 128 if the newest event went only to the online store |
+//! | 1 | format: 4 without patches, 5 with patches, 6 with patches whose row is freed; plus 8 if it has the time of forgotten hard deletes; plus 16 for each earlier hard delete; plus 128 if the newest event went only to the online store |
 //! | 1 | flags: 1 has a reset, 2 has a latest version, 4 that version has no row, 8 the version came from a bulk load, 16 the version has expired, 32 the reset is a revert's, 64 has an origin, 128 has the event time of a hard delete |
+//! | 8 | with patches: the stamp of the last change |
 //! | 8 | the reset's stamp, if there is one |
 //! | 20 | the latest version, if there is one: event time seconds (i64), nanoseconds (u32), stamp (u64) |
 //! | 8 | the origin, if there is one: the stamp of the version's event |
 //! | 12 | the event time of the hard delete, if the reset is one |
 //! | 20 each | the versions of earlier hard deletes |
 //! | 12 | the time of forgotten hard deletes, if there is one |
+//! | 4 + 32 or more each | with patches: their number (u32), and of each the version, the time to live (u64, 0 for none), the number of its features (u32) and their ordinals (u16) |
 //! | rest | the row of a live record, or the state of a view's entity |
 //!
 //! The digest is both a checksum and an identity. It verifies that the cell is intact and stored under its own key. And
@@ -25,7 +27,7 @@
 //! of the removal's stamp.
 
 use bytes::{Buf, BufMut, Bytes};
-use granary_types::{Cell, EventTime, FeatureGroupId, Slot, Version, Versioned, WriteStamp};
+use granary_types::{Cell, EventTime, FeatureGroupId, FeatureOrdinal, Patch, Slot, Version, Versioned, WriteStamp};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_128_with_seed};
 
 use crate::Error;
@@ -36,7 +38,9 @@ pub(crate) const PREFIX_LEN: usize = 6;
 /// The most [`StoredCell::earlier_deletes`].
 const EARLIER_DELETES_MAX: usize = 7;
 
-const FORMAT: u8 = 4;
+const PLAIN: u8 = 4;
+const PATCHED: u8 = 5;
+const PATCHED_AND_FREED: u8 = 6;
 const FORGOTTEN_DELETE: u8 = 8;
 const EARLIER_DELETE: u8 = 16;
 const ONLINE_ONLY: u8 = 128;
@@ -84,7 +88,8 @@ pub(crate) fn group_id(key: &[u8]) -> FeatureGroupId {
 
 /// Whether a value is a cell without a row, which a delete, an expiry or a revert has left.
 pub(crate) fn is_dead(value: &[u8]) -> bool {
-    value.get(DIGEST_LEN + 1).is_some_and(|flags| flags & (HAS_LATEST | NO_ROW) != HAS_LATEST)
+    let Some([format, flags]) = value.get(DIGEST_LEN..HEADER_LEN) else { return false };
+    format % FORGOTTEN_DELETE != PATCHED && flags & (HAS_LATEST | NO_ROW) != HAS_LATEST
 }
 
 /// Whether a value is the cell of a deleted record, and the history lacks the record's newest event.
@@ -139,6 +144,9 @@ fn read_changed_at(cell: &[u8]) -> Option<WriteStamp> {
         let bytes = cell.get(position..)?.first_chunk()?;
         Some(WriteStamp(u64::from_le_bytes(*bytes)))
     };
+    if cell[DIGEST_LEN] % FORGOTTEN_DELETE != PLAIN {
+        return stamp(HEADER_LEN);
+    }
     let latest = HEADER_LEN + 8 * usize::from(has(HAS_RESET));
     let reset = if has(HAS_RESET) { stamp(HEADER_LEN)? } else { WriteStamp::default() };
     let latest = if has(HAS_LATEST) { stamp(latest + VERSION_LEN - 8)? } else { WriteStamp::default() };
@@ -160,10 +168,22 @@ fn digest_of(key: &[u8], body: &[u8]) -> u128 {
     xxh3_128_with_seed(body, xxh3_64(key))
 }
 
+/// The patches of a record that are newer than its latest version.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Patches {
+    /// In ascending order, and not empty.
+    pub(crate) list: Vec<Patch>,
+    /// Their values, and the other values of the latest version, whose row it also is. `None` once all have expired.
+    pub(crate) row: Option<Bytes>,
+    pub(crate) changed_at: WriteStamp,
+}
+
 /// A cell as stored.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct StoredCell {
+    /// The puts and the deletes.
     pub(crate) cell: Cell<Bytes>,
+    pub(crate) patches: Option<Patches>,
     /// Whether the latest version came from a bulk load. Such a cell is not written to the storage engine.
     pub(crate) is_loaded: bool,
     /// Whether the latest version has no row because it has expired, and not because it is a soft delete.
@@ -179,8 +199,8 @@ pub(crate) struct StoredCell {
     pub(crate) earlier_deletes: Vec<Version>,
     /// Whether the history may lack the latest version, or a hard delete with a newer event time.
     pub(crate) is_online_only: bool,
-    /// The newest event time that a forgotten hard delete of the record may have, until a write reaches that time. Such a
-    /// delete would hide the latest version in the history.
+    /// The newest event time that a forgotten hard delete of the record may have, until a write reaches that time. Only
+    /// [`crate::v12`] reads it.
     pub(crate) forgotten_delete_time: Option<EventTime>,
 }
 
@@ -196,8 +216,30 @@ impl StoredCell {
         latest.and_then(|latest| latest.value.as_deref()).unwrap_or_default()
     }
 
-    /// Merges a put or, without a row, a soft delete. The caller must have checked [`Cell::accepts`].
-    pub(crate) fn write(self, version: Version, row: Option<Bytes>) -> Self {
+    /// The row, unless the record is absent, deleted or freed.
+    pub(crate) fn row(&self) -> Option<&Bytes> {
+        self.patches.as_ref().map_or(self.cell.live(), |patches| patches.row.as_ref())
+    }
+
+    pub(crate) fn patch_list(&self) -> &[Patch] {
+        self.patches.as_ref().map_or(&[], |patches| &patches.list)
+    }
+
+    pub(super) fn with_patches(mut self, patches: Patches) -> Self {
+        if let Some(Versioned { value: value @ Some(_), .. }) = &mut self.cell.latest {
+            value.clone_from(&patches.row);
+        }
+        Self { patches: Some(patches), ..self }
+    }
+
+    /// The stamp of the last change.
+    pub(crate) fn changed_at(&self) -> WriteStamp {
+        let latest = self.cell.latest.as_ref().map(|latest| latest.version.stamp);
+        self.cell.reset.max(latest).max(self.patches.as_ref().map(|patches| patches.changed_at)).unwrap_or_default()
+    }
+
+    /// Replaces the latest version, and ignores the patches. The caller must have checked [`Cell::accepts`].
+    pub(super) fn write(self, version: Version, row: Option<Bytes>) -> Self {
         Self {
             is_online_only: self.is_online_only && self.newest_delete_time() > Some(version.event_time),
             forgotten_delete_time: self.forgotten_delete_time.filter(|time| *time > version.event_time),
@@ -209,9 +251,10 @@ impl StoredCell {
         }
     }
 
-    /// Frees the row of the latest version. The version keeps its event time, so it still outranks older events.
-    pub(crate) fn expire(self, stamp: WriteStamp) -> Self {
-        let Some(Versioned { version, .. }) = self.cell.latest else { return self };
+    /// Frees the row. The version and the patches keep their event times, so they still outrank older events.
+    pub(crate) fn expire(mut self, stamp: WriteStamp) -> Self {
+        self.patches = self.patches.map(|patches| Patches { row: None, changed_at: stamp, ..patches });
+        let Some(Versioned { version, value: Some(_) }) = self.cell.latest else { return self };
         let origin = Some(self.origin.unwrap_or(version.stamp));
         Self {
             is_expired: true,
@@ -284,18 +327,14 @@ impl StoredCell {
         self.hard_deletes().next().map(|delete| delete.event_time)
     }
 
-    /// The same, with the forgotten hard deletes that the record may have.
-    pub(crate) fn newest_possible_delete_time(&self) -> Option<EventTime> {
-        self.newest_delete_time().max(self.forgotten_delete_time)
-    }
-
     fn reset(self, stamp: WriteStamp) -> Self {
         Self { cell: self.cell.merge(Cell::reset_at(stamp)), ..Self::default() }
     }
 
     /// Encodes the cell for storage.
     pub(crate) fn encode(&self, key: &[u8]) -> Bytes {
-        let row = self.cell.live();
+        let row = self.row();
+        let format = self.patches.as_ref().map_or(PLAIN, |_| if row.is_some() { PATCHED } else { PATCHED_AND_FREED });
         let stamps = self.cell.reset.iter().chain(&self.origin).count();
         let delete_times = self.delete_time.iter().chain(&self.forgotten_delete_time).count();
         let times = VERSION_LEN * (1 + self.earlier_deletes.len()) + TIME_LEN * delete_times;
@@ -303,8 +342,11 @@ impl StoredCell {
         out.put_bytes(0, DIGEST_LEN);
         let online_only = if self.is_online_only { ONLINE_ONLY } else { 0 };
         let forgotten_delete = self.forgotten_delete_time.map_or(0, |_| FORGOTTEN_DELETE);
-        out.put_u8(FORMAT + forgotten_delete + EARLIER_DELETE * self.earlier_deletes.len() as u8 + online_only);
+        out.put_u8(format + forgotten_delete + EARLIER_DELETE * self.earlier_deletes.len() as u8 + online_only);
         out.put_u8(self.flags());
+        if self.patches.is_some() {
+            out.put_u64_le(self.changed_at().0);
+        }
         if let Some(reset) = self.cell.reset {
             out.put_u64_le(reset.0);
         }
@@ -320,6 +362,10 @@ impl StoredCell {
         self.earlier_deletes.iter().for_each(|delete| put_version(&mut out, delete));
         if let Some(time) = self.forgotten_delete_time {
             put_time(&mut out, time);
+        }
+        if let Some(patches) = &self.patches {
+            out.put_u32_le(patches.list.len() as u32);
+            patches.list.iter().for_each(|patch| put_patch(&mut out, patch));
         }
         if let Some(row) = row {
             out.put_slice(row);
@@ -356,11 +402,10 @@ impl StoredCell {
     fn decode_body(mut body: Bytes) -> Option<Self> {
         let format = body.try_get_u8().ok()?;
         let flags = body.try_get_u8().ok()?;
-        if format % FORGOTTEN_DELETE != FORMAT {
-            return None;
-        }
+        let layout = Some(format % FORGOTTEN_DELETE).filter(|layout| (PLAIN..=PATCHED_AND_FREED).contains(layout))?;
         let has = |flag| flags & flag != 0;
         let stamp = |body: &mut Bytes| body.try_get_u64_le().ok().map(WriteStamp);
+        let patched_at = if layout == PLAIN { None } else { Some(stamp(&mut body)?) };
         let reset = if has(HAS_RESET) { Some(stamp(&mut body)?) } else { None };
         let version = if has(HAS_LATEST) { Some(get_version(&mut body)?) } else { None };
         let origin = if has(HAS_ORIGIN) { Some(stamp(&mut body)?) } else { None };
@@ -368,9 +413,15 @@ impl StoredCell {
         let earlier_deletes = (0..format % ONLINE_ONLY / EARLIER_DELETE).map(|_| get_version(&mut body));
         let earlier_deletes = earlier_deletes.collect::<Option<_>>()?;
         let forgotten_delete_time = if format & FORGOTTEN_DELETE == 0 { None } else { Some(get_time(&mut body)?) };
+        let mut patches = None;
+        if let Some(changed_at) = patched_at {
+            let list = (0..body.try_get_u32_le().ok()?).map(|_| get_patch(&mut body)).collect::<Option<_>>()?;
+            patches = Some(Patches { list, row: (layout == PATCHED).then(|| body.clone()), changed_at });
+        }
         let latest = version.map(|version| Versioned { version, value: (!has(NO_ROW)).then_some(body) });
         Some(Self {
             cell: Cell { reset, latest },
+            patches,
             is_loaded: has(LOADED),
             is_expired: has(EXPIRED),
             is_reverted: has(REVERTED),
@@ -388,6 +439,19 @@ fn keep_last_deletes(mut deletes: Vec<Version>) -> (Vec<Version>, Option<EventTi
     let excess = deletes.len().saturating_sub(EARLIER_DELETES_MAX);
     let displaced = deletes.drain(..excess).map(|delete| delete.event_time).max();
     (deletes, displaced)
+}
+
+fn put_patch(out: &mut Vec<u8>, Patch { version, ttl_seconds, features }: &Patch) {
+    put_version(out, version);
+    out.put_u64_le(ttl_seconds.unwrap_or(0));
+    out.put_u32_le(features.len() as u32);
+    features.iter().for_each(|feature| out.put_u16_le(feature.0));
+}
+
+fn get_patch(body: &mut Bytes) -> Option<Patch> {
+    let (version, ttl_seconds, count) = (get_version(body)?, body.try_get_u64_le().ok()?, body.try_get_u32_le().ok()?);
+    let features = (0..count).map(|_| body.try_get_u16_le().ok().map(FeatureOrdinal)).collect::<Option<_>>()?;
+    Some(Patch { version, ttl_seconds: (ttl_seconds > 0).then_some(ttl_seconds), features })
 }
 
 fn put_version(out: &mut Vec<u8>, version: &Version) {
@@ -449,7 +513,7 @@ mod tests {
         let full = (2..10).map(delete).fold(StoredCell::default(), StoredCell::delete);
         let cell = full.drop_delete(WriteStamp(30), WriteStamp(2), Some(delete(1)));
         assert_eq!(cell.hard_deletes().last(), Some(delete(9)));
-        assert_eq!(cell.newest_possible_delete_time(), Some(time(19)));
+        assert_eq!(cell.forgotten_delete_time, Some(time(19)));
     }
 
     #[test]

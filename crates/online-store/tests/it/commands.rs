@@ -1,4 +1,6 @@
 //! Helpers: builds commands, by hand and at random, applies them, and reads the state of a store.
+//!
+//! Writes have the form of cluster version 12, so the tests also hold old entries to their effect. `patches.rs` has the present form.
 
 use std::collections::HashMap;
 use std::ops::Deref;
@@ -12,8 +14,8 @@ use granary_online_store::{CheckpointerThread, DedupWindow, Progress, Settings, 
 use granary_proto::internal::write_outcome::Status;
 use granary_proto::internal::{
     EraseRecords, FreeDeletedGroups, OnlineRevert, OpenSlots, RecordKey, RowResult, SealSegment, ShardCommand,
-    ShardReply, StreamId, TrimChangeLog, Write, WriteBatch, WriteKind, WriteOutcome, row_result,
-    shard_command::Command,
+    ShardReply, StreamId, TrimChangeLog, WriteBatchV12 as WriteBatch, WriteKind, WriteOutcome, WriteV12 as Write,
+    row_result, shard_command::Command,
 };
 use granary_types::{
     EventTime, FeatureOrdinal, FeatureValue, Record, RecordIdentifier, SchemaVersion, Ttl, TtlUnit, Value,
@@ -57,7 +59,7 @@ pub(crate) fn batch(stamp: u64, writes: Vec<Write>) -> Bytes {
 
 /// A batch with a leader's budget for the change log.
 pub(crate) fn batch_within(change_log_budget: u64, stamp: u64, writes: Vec<Write>) -> Bytes {
-    encode(Command::Write(WriteBatch { stamp, writes, change_log_budget }))
+    encode(Command::WriteV12(WriteBatch { stamp, writes, change_log_budget }))
 }
 
 pub(crate) fn seal(stamp: u64) -> Bytes {
@@ -304,7 +306,7 @@ pub(crate) struct Oracle {
 impl Oracle {
     pub(crate) fn take(&mut self, command: &Bytes, outcomes: &[WriteOutcome]) {
         let batch = match ShardCommand::decode(command.clone()).expect("own bytes").command {
-            Some(Command::Write(batch)) => batch,
+            Some(Command::WriteV12(batch)) => batch,
             Some(Command::Erase(erase)) => {
                 return erase.keys.iter().for_each(|key| drop(self.accepted.remove(&key.record)));
             }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use granary_online_store::{Error, Settings, ShardStore};
-use granary_proto::internal::{Write, row_result};
+use granary_proto::internal::{WriteV12 as Write, row_result};
 use parking_lot::Mutex;
 
 use crate::commands::{

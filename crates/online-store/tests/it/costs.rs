@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use granary_online_store::Settings;
 use granary_proto::internal::row_result::Status;
 use granary_proto::internal::shard_command::Command;
-use granary_proto::internal::{LoadPiece, LoadedRow, Write};
+use granary_proto::internal::{LoadPiece, LoadedRow, WriteV12 as Write};
 
 use crate::commands::{
     EPOCH, SETTINGS, SLOT, TestStore, apply, batch, encode, erase, fresh_as, key, local_snapshot, open_slots, put, read,

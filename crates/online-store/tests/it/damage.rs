@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use granary_online_store::Error;
 use granary_proto::internal::row_result::Status;
-use granary_proto::internal::{Write, WriteKind};
+use granary_proto::internal::{WriteKind, WriteV12 as Write};
 use granary_types::ErrorKind;
 
 use crate::commands::{SETTINGS, TestStore, apply, batch, delete, local_snapshot, open_slots, put, read, snapshot};

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use granary_online_store::{MergeResult, ShardStore, SweepSettings, SweptGroup};
+use granary_online_store::{ShardStore, SweepSettings, SweptGroup};
 use granary_proto::internal::shard_command::Command;
 use granary_proto::internal::write_outcome::Status;
 use granary_proto::internal::{
-    DeadCell, ForgetDeadCells, HistoryCheck, LoadPiece, LoadedRow, OnlineRevert, ShardReply, Write, WriteBatch,
-    WriteKind,
+    DeadCell, ForgetDeadCells, HistoryCheck, LoadPiece, LoadedRow, OnlineRevert, ShardReply,
+    WriteBatchV12 as WriteBatch, WriteKind, WriteV12 as Write,
 };
 use granary_row::RowView;
 use proptest::prelude::*;
@@ -36,7 +36,7 @@ fn write(now: u64, record: &'static str, kind: WriteKind, time: i64, ttl: Option
     let row = put_row(0, time, &[(0, &now.to_string())], ttl).row;
     let based_on = if kind == WriteKind::Expiry { u64::MAX } else { 0 };
     let writes = vec![Write { row, based_on, ..delete(now.into(), record, time, kind) }];
-    Command::Write(WriteBatch { stamp: now * SECOND, writes, change_log_budget: 0 })
+    Command::WriteV12(WriteBatch { stamp: now * SECOND, writes, change_log_budget: 0 })
 }
 
 fn piece(now: u64, record: &'static str, began: u64, event_seconds: i64, ttl: Option<u32>) -> LoadPiece {
@@ -99,7 +99,7 @@ proptest! {
                 2 => write(now, record, WriteKind::SoftDelete, time, None),
                 // An older hard delete may be accepted without effect where the oracle refuses it.
                 3 => write(now, record, WriteKind::HardDelete, now.cast_signed(), None),
-                4 => Command::Load(LoadPiece { is_merge: age % 2 == 0, ..piece(now, record, now - age, time, ttl) }),
+                4 => Command::Load(LoadPiece { heeds_all_deletes: age % 2 == 0, ..piece(now, record, now - age, time, ttl) }),
                 5 if served(&oracle, record, now).is_none() => write(now, record, WriteKind::Expiry, time, None),
                 _ => forget(&store, record),
             };
@@ -161,7 +161,7 @@ fn a_load_must_look_for_a_hard_delete_that_a_revert_or_eight_older_deletes_have_
             .zip(times.rev())
             .map(|(id, time)| Write { revert, ..delete(id, "a", time, WriteKind::HardDelete) })
             .collect();
-        run(&store, Command::Write(WriteBatch { stamp: 22 * SECOND, writes, change_log_budget: 0 }));
+        run(&store, Command::WriteV12(WriteBatch { stamp: 22 * SECOND, writes, change_log_budget: 0 }));
         let statuses = [20, 23].map(|began| run(&store, Command::Load(piece(24, "a", began, 10, None))));
         assert_eq!(statuses, [Status::BeforeWatermark, Status::Applied].map(Some));
     }
@@ -176,7 +176,7 @@ fn a_revert_drops_a_hard_delete_and_keeps_the_online_only_write_after_it() {
             let online_only = |write: Write| {
                 let writes = vec![Write { offline: false, ..write }];
                 let batch = WriteBatch { stamp: 22 * SECOND, writes, change_log_budget: 0 };
-                assert_eq!(run(&store, Command::Write(batch)), Some(Status::Applied));
+                assert_eq!(run(&store, Command::WriteV12(batch)), Some(Status::Applied));
                 read(&store, "a")
             };
             run(&store, write(21, "a", WriteKind::HardDelete, 15, None));
@@ -191,7 +191,8 @@ fn a_revert_drops_a_hard_delete_and_keeps_the_online_only_write_after_it() {
                 if kind == WriteKind::HardDelete { old.reset } else { delete_stamp }
             );
             for time in [newest - 1, newest + 1] {
-                let merge = LoadPiece { is_merge: true, checked_until: 23 * SECOND, ..piece(24, "a", 23, time, None) };
+                let merge =
+                    LoadPiece { heeds_all_deletes: true, checked_until: 23 * SECOND, ..piece(24, "a", 23, time, None) };
                 assert_eq!(run(&store, Command::Load(merge)), Some(Status::Applied));
                 assert_eq!(read(&store, "a").event_seconds == time, time > newest, "{kind:?} {time}");
             }
@@ -205,7 +206,7 @@ fn a_delete_that_the_history_lacks_is_not_forgotten() {
     let due = || [true, false].map(|has_history| due_in(&store, DAY, SweptGroup { ttl_seconds: None, has_history }));
     let deletes = [delete(1, "a", 5, WriteKind::SoftDelete), delete(2, "b", 5, WriteKind::HardDelete)];
     let writes = deletes.map(|delete| Write { offline: false, ..delete }).into();
-    run(&store, Command::Write(WriteBatch { stamp: SECOND, writes, change_log_budget: 0 }));
+    run(&store, Command::WriteV12(WriteBatch { stamp: SECOND, writes, change_log_budget: 0 }));
     run(&store, write(10, "c", WriteKind::SoftDelete, 5, None));
     assert_eq!(due(), [0, 3], "only one cell counts, which is too few");
     run(&store, write(11, "a", WriteKind::SoftDelete, 5, None));
@@ -222,7 +223,7 @@ fn a_delete_that_the_history_lacks_is_not_forgotten() {
 fn a_row_that_a_forgotten_put_to_the_online_store_alone_may_outrank_is_refused() {
     let store = opened();
     let writes = vec![Write { offline: false, record: "a".into(), ..put_row(1, 9, &[(0, "x")], Some(1)) }];
-    run(&store, Command::Write(WriteBatch { stamp: 9 * SECOND, writes, change_log_budget: 0 }));
+    run(&store, Command::WriteV12(WriteBatch { stamp: 9 * SECOND, writes, change_log_budget: 0 }));
     run(&store, write(10, "live", WriteKind::Put, 1, None));
     run(&store, write(11, "a", WriteKind::Expiry, 10, None));
     run(&store, forget(&store, "a"));
@@ -258,7 +259,7 @@ fn a_put_that_keeps_features_does_not_take_a_forgotten_record_for_a_new_record()
     for (offline, after_expiry) in [(true, Status::Applied), (false, Status::HistoryMayDiffer)] {
         let store = opened();
         let submit = |now: u64, put: Write| {
-            run(&store, Command::Write(WriteBatch { stamp: now * SECOND, writes: vec![put], change_log_budget: 0 }))
+            run(&store, Command::WriteV12(WriteBatch { stamp: now * SECOND, writes: vec![put], change_log_budget: 0 }))
         };
         submit(5, Write { offline, record: "a".into(), ..put_row(1, 5, &[(1, "hidden")], Some(5)) });
         run(&store, write(11, "a", WriteKind::Expiry, 10, None));
@@ -271,9 +272,9 @@ fn a_put_that_keeps_features_does_not_take_a_forgotten_record_for_a_new_record()
                 now_nanos: 20 * SECOND,
                 ..put_row(2, time, &[(0, "x")], None)
             };
-            match store.merge_update(&put).expect("is merged") {
-                MergeResult::Settled(outcome) => Some(outcome.status()),
-                MergeResult::Write(merged) => submit(20, merged),
+            match store.merge_v12(&put).expect("is merged") {
+                Err(outcome) => Some(outcome.status()),
+                Ok(merged) => submit(20, merged),
             }
         };
         assert_eq!([7, 12].map(keep), [Some(Status::KeptFeaturesUnknown), Some(after_expiry)]);
@@ -284,7 +285,7 @@ fn a_put_that_keeps_features_does_not_take_a_forgotten_record_for_a_new_record()
 fn put_copies(store: &ShardStore, now: u64, record: &'static str) -> Option<Status> {
     let put = put_row(now.into(), now.cast_signed(), &[(0, "x")], None);
     let writes = vec![Write { record: record.into(), history_check: Some(HistoryCheck::default()), ..put }];
-    run(store, Command::Write(WriteBatch { stamp: now * SECOND, writes, change_log_budget: 0 }))
+    run(store, Command::WriteV12(WriteBatch { stamp: now * SECOND, writes, change_log_budget: 0 }))
 }
 
 #[test]

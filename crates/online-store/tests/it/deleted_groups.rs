@@ -2,7 +2,7 @@
 //! random entries.
 
 use granary_online_store::ShardStore;
-use granary_proto::internal::Write;
+use granary_proto::internal::WriteV12 as Write;
 use granary_proto::internal::write_outcome::Status;
 use granary_types::FeatureGroupId;
 

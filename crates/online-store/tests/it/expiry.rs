@@ -6,7 +6,7 @@ use bytes::Bytes;
 use granary_online_store::{ExpiredRecord, ShardStore, SweepPlan, SweepSettings, decode_segment};
 use granary_proto::internal::row_result::Status as Found;
 use granary_proto::internal::write_outcome::Status;
-use granary_proto::internal::{Write, WriteKind};
+use granary_proto::internal::{WriteKind, WriteV12 as Write};
 use granary_types::{EventTime, FeatureGroupId, Slot, WriteStamp};
 
 use crate::commands::{SLOT, TestStore, apply, batch, delete, fresh, open_slots, put, put_row, read, seal, statuses};
@@ -97,7 +97,7 @@ fn expired_record_loses_its_row_and_still_outranks_older_events() {
     apply(&store, 4, &seal(300_000));
     let events = decode_segment(&store.segments_after(0, usize::MAX).segments[0]).expect("whole");
     let deleted = events.last().and_then(|event| event.write.clone()).expect("a write");
-    assert_eq!((deleted.kind(), deleted.event_seconds, deleted.based_on), (WriteKind::Expiry, 70, 0));
+    assert_eq!((deleted.kind(), deleted.event_seconds), (WriteKind::Expiry, 70));
     assert_eq!(events.len(), 3);
     let older = vec![put(6, "r", 9), delete(7, "r", 9, WriteKind::HardDelete)];
     assert_eq!(statuses(&apply(&store, 5, &batch(400_000, older))), [Status::Superseded, Status::StaleHardDelete]);

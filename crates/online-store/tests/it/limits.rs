@@ -9,7 +9,7 @@ use bytes::Bytes;
 use granary_online_store::{Error, Pressure, Progress, RequestedKey, Settings};
 use granary_proto::internal::WriteKind::{HardDelete, SoftDelete};
 use granary_proto::internal::write_outcome::Status;
-use granary_proto::internal::{RecordKey, ShardCommand, Write, row_result};
+use granary_proto::internal::{RecordKey, ShardCommand, WriteV12 as Write, row_result};
 use granary_types::{
     Epoch, EventTime, FeatureOrdinal, FeatureValue, Record, RecordIdentifier, SchemaVersion, Slot, Value,
 };

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use granary_online_store::{Error, Settings, ShardStore};
 use granary_proto::internal::shard_list_response::Result as Listed;
 use granary_proto::internal::{
-    OpenSlots, OwnedSlots, Projection, RecordPosition, ShardListRequest, StreamId, Write, WriteKind,
+    OpenSlots, OwnedSlots, Projection, RecordPosition, ShardListRequest, StreamId, WriteKind, WriteV12 as Write,
     shard_command::Command,
 };
 use granary_types::{EventTime, Record, RecordIdentifier, SchemaVersion, Ttl, TtlUnit};

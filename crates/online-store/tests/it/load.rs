@@ -3,7 +3,9 @@
 use granary_online_store::{ShardStore, check_piece};
 use granary_proto::internal::shard_command::Command;
 use granary_proto::internal::write_outcome::Status;
-use granary_proto::internal::{EraseRecords, LoadPiece, LoadReply, LoadedRow, ShardReply, Write, WriteKind};
+use granary_proto::internal::{
+    EraseRecords, LoadPiece, LoadReply, LoadedRow, ShardReply, WriteKind, WriteV12 as Write,
+};
 use prost::Message;
 
 use crate::commands::{
@@ -60,12 +62,12 @@ fn loads_are_ordered_by_their_own_stamps_and_before_later_puts() {
 }
 
 #[test]
-fn a_merge_brings_back_nothing_from_before_a_hard_delete() {
+fn only_a_load_of_version_12_brings_back_a_row_from_before_a_hard_delete() {
     let (_tree, store) = fresh();
     apply(&store, 1, &open_slots());
     apply(&store, 2, &batch(STAMP, vec![delete(1, "r", 6, WriteKind::HardDelete)]));
-    let stored =
-        [true, false].map(|is_merge| load(&store, LoadPiece { is_merge, ..piece("r", 2 * STAMP) }).stored_rows);
+    let stored = [true, false]
+        .map(|heeds_all_deletes| load(&store, LoadPiece { heeds_all_deletes, ..piece("r", 2 * STAMP) }).stored_rows);
     assert_eq!(stored, [0, 1]);
 }
 

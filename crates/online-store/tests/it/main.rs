@@ -13,6 +13,7 @@ mod limits;
 mod list;
 mod load;
 mod model;
+mod patches;
 mod purity;
 mod replay;
 mod restore;

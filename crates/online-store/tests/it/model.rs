@@ -13,7 +13,7 @@ use granary_proto::internal::shard_command::Command;
 use granary_proto::internal::shard_list_response::Result as Listed;
 use granary_proto::internal::{
     DeadCell, ForgetDeadCells, LoadPiece, LoadedRow, OwnedSlots, RecordKey, RowResult, ShardListRequest, ShardReply,
-    Write, WriteOutcome,
+    WriteOutcome, WriteV12 as Write,
 };
 use proptest::prelude::*;
 use proptest::sample::{Index, select};

@@ -39,7 +39,7 @@ fn check_change_log(store: &ShardStore) {
             assert_eq!(event.sequence, next);
             assert!(event.stamp <= segment.sealed_at);
             let write = event.write.expect("a write");
-            assert!(write.kind() != WriteKind::Update && write.based_on == 0, "an update's event is a put");
+            assert!(write.kind() != WriteKind::Update, "an update's event is a put");
             next += 1;
         }
     }

@@ -1,9 +1,9 @@
-//! Updates are merged into the current record, and applied only if that record has not changed since.
+//! The updates of cluster version 12 are merged into the current record, and applied only if that record has not changed since.
 
 use bytes::Bytes;
-use granary_online_store::{MergeResult, ShardStore, decode_segment};
+use granary_online_store::{ShardStore, decode_segment};
 use granary_proto::internal::write_outcome::Status;
-use granary_proto::internal::{Write, WriteKind};
+use granary_proto::internal::{WriteKind, WriteV12 as Write};
 use granary_row::RowView;
 use granary_types::record::RecordUpdate;
 use granary_types::{RecordIdentifier, SchemaVersion, Ttl, TtlUnit};
@@ -23,23 +23,23 @@ fn update(id: u128, seconds: Option<i64>, texts: &[(u16, &str)], ttl: Option<u32
     };
     Write {
         kind: WriteKind::Update.into(),
-        row: granary_row::encode_update(&update, SchemaVersion(2)),
+        row: granary_row::encode_values(SchemaVersion(2), update.ttl, &update.values),
         keeps_event_time: seconds.is_none(),
         ..put(id, "r", seconds.unwrap_or(0))
     }
 }
 
 fn merged(store: &ShardStore, update: &Write) -> Write {
-    match store.merge_update(update).expect("the store is whole") {
-        MergeResult::Write(write) => write,
-        MergeResult::Settled(outcome) => panic!("settled as {:?}", outcome.status()),
+    match store.merge_v12(update).expect("the store is whole") {
+        Ok(write) => write,
+        Err(outcome) => panic!("settled as {:?}", outcome.status()),
     }
 }
 
 fn settled(store: &ShardStore, update: &Write) -> Status {
-    match store.merge_update(update).expect("the store is whole") {
-        MergeResult::Write(_) => panic!("merged"),
-        MergeResult::Settled(outcome) => outcome.status(),
+    match store.merge_v12(update).expect("the store is whole") {
+        Ok(_) => panic!("merged"),
+        Err(outcome) => outcome.status(),
     }
 }
 
@@ -80,7 +80,7 @@ fn update_changes_only_its_features_and_logs_the_whole_record() {
     let events = decode_segment(&segments[0]).expect("whole");
     let written = events[1].write.clone().expect("a write");
     assert_eq!(texts(&written.row), expected);
-    assert_eq!((written.kind(), written.based_on, written.event_seconds), (WriteKind::Put, 0, 10));
+    assert_eq!((written.kind(), written.event_seconds), (WriteKind::Put, 10));
     assert_eq!(events.len(), 3);
 }
 
@@ -132,9 +132,7 @@ fn update_during_a_restore_finds_its_record_or_is_redirected() {
         let restores =
             scope.spawn(|| (0..50).for_each(|_| store.restore(2, &mut body.as_slice()).expect("is restored")));
         while !restores.is_finished() {
-            if let MergeResult::Settled(outcome) =
-                store.merge_update(&update(2, None, &[(1, "x")], None)).expect("whole")
-            {
+            if let Err(outcome) = store.merge_v12(&update(2, None, &[(1, "x")], None)).expect("whole") {
                 assert_eq!(outcome.status(), Status::WrongShard);
             }
         }

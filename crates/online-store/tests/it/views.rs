@@ -4,7 +4,9 @@ use bytes::Bytes;
 use granary_proto::internal::row_result::Status;
 use granary_proto::internal::shard_command::Command;
 use granary_proto::internal::view_command::Change;
-use granary_proto::internal::{AddEvents, ForwardedEvents, ListCells, RecordKey, SweepCells, ViewCommand, Write};
+use granary_proto::internal::{
+    AddEvents, ForwardedEvents, ListCells, RecordKey, SweepCells, ViewCommand, WriteV12 as Write,
+};
 use granary_proto::v1::{Expression, WindowAggregate, WindowView};
 
 use crate::commands::{apply, batch_within, encode, fresh, key, open_slots, put, snapshot};

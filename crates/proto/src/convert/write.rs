@@ -2,11 +2,12 @@
 
 use bytes::Bytes;
 use granary_types::{
-    ClusterId, Epoch, Error, EventTime, FeatureGroupId, FeatureOrdinal, Idempotency, KeptFeatures, RecordIdentifier,
-    ShardId, Slot, StreamId, Targets, Write, WriteId, WriteKind, WriteStamp,
+    ClusterId, Epoch, Error, EventTime, FeatureGroupId, FeatureOrdinal, FeatureType, Idempotency, NamedFeatures, Needs,
+    Patch, RecordIdentifier, ShardId, Slot, StreamId, Targets, Version, Write, WriteId, WriteKind, WriteStamp,
 };
 
 use crate::internal as wire;
+use crate::internal::write::{self, Kind};
 
 /// A 128-bit number as 16 bytes, big endian.
 pub fn u128_to_wire(value: u128) -> Bytes {
@@ -73,12 +74,22 @@ impl wire::WriteOutcome {
 
 /// A write as a message. Shares the bytes of record and row. Only a write to the offline store keeps its principal.
 pub fn write_to_wire(write: &Write) -> wire::Write {
+    let named = write.named.as_deref().map(|named| wire::NamedFeatures {
+        ordinals: ordinals_to_wire(&named.ordinals),
+        protected: ordinals_to_wire(&named.protected),
+        time_type: named.time_type.map(|kind| kind as u32),
+    });
     let kind = match write.kind {
-        WriteKind::Put => wire::WriteKind::Put,
-        WriteKind::SoftDelete => wire::WriteKind::SoftDelete,
-        WriteKind::HardDelete => wire::WriteKind::HardDelete,
-        WriteKind::Update { .. } => wire::WriteKind::Update,
-        WriteKind::Expiry { .. } => wire::WriteKind::Expiry,
+        WriteKind::Put => Kind::Put(write::Put {}),
+        WriteKind::SoftDelete => Kind::Delete(write::Delete { is_hard: false }),
+        WriteKind::HardDelete => Kind::Delete(write::Delete { is_hard: true }),
+        WriteKind::Patch(needs) => Kind::Patch(write::Patch {
+            named,
+            is_update: needs == Needs::Record,
+            needs_others: needs == Needs::OtherFeatures,
+        }),
+        WriteKind::Update => Kind::Update(write::Update { named }),
+        WriteKind::Expiry { changed_at } => Kind::Expiry(write::Expiry { changed_at: changed_at.0 }),
     };
     let principal = write.principal.as_deref().filter(|_| write.targets.offline);
     let is_unique = write.idempotency == Idempotency::of_unique(write.id);
@@ -93,17 +104,13 @@ pub fn write_to_wire(write: &Write) -> wire::Write {
         event_seconds: write.event_time.seconds(),
         event_nanos: write.event_time.subsec_nanos(),
         stamped_feature: write.stamped_feature.map(|ordinal| ordinal.0.into()),
-        kept_features: write.kept.iter().flat_map(|kept| &kept.ordinals).map(|ordinal| ordinal.0.into()).collect(),
-        requires_kept_features: write.kept.as_ref().is_some_and(|kept| kept.are_required),
-        history_check: None,
-        kind: kind.into(),
+        kind: Some(kind),
         online: write.targets.online,
         offline: write.targets.offline,
         invoked_at_us: write.invoked_at_us,
         row: write.row.clone(),
         principal: principal.map_or_else(Bytes::new, |name| Bytes::copy_from_slice(name.as_bytes())),
-        based_on: write.kind.based_on().map_or(0, |stamp| stamp.0),
-        ..wire::Write::default()
+        source: None,
     }
 }
 
@@ -116,52 +123,119 @@ pub fn idempotency_from_wire(write: &wire::Write) -> Result<Idempotency, Error> 
     Ok(Idempotency { key: u128_from_wire("write id", key)?, content_hash: write.content_hash })
 }
 
-fn kept_from_wire(write: &wire::Write) -> Result<Option<KeptFeatures>, Error> {
-    if write.kept_features.is_empty() {
-        return Ok(None);
+/// The ordinals of features as numbers.
+pub fn ordinals_to_wire(ordinals: &[FeatureOrdinal]) -> Vec<u32> {
+    ordinals.iter().map(|ordinal| ordinal.0.into()).collect()
+}
+
+/// The ordinals of features from numbers.
+///
+/// # Errors
+/// `Invalid` unless they are in range and ascend.
+pub fn ordinals_from_wire(numbers: &[u32]) -> Result<Vec<FeatureOrdinal>, Error> {
+    let ordinals: Option<_> = numbers.iter().map(|it| u16::try_from(*it).ok().map(FeatureOrdinal)).collect();
+    ordinals
+        .filter(|_| numbers.is_sorted_by(|one, next| one < next))
+        .ok_or_else(|| Error::invalid("the ordinals of features must ascend, and have 16 bits"))
+}
+
+/// A patch as a message.
+pub fn patch_to_wire(Patch { version, ttl_seconds, features }: &Patch) -> wire::StandingPatch {
+    wire::StandingPatch {
+        event_seconds: version.event_time.seconds(),
+        event_nanos: version.event_time.subsec_nanos(),
+        stamp: version.stamp.0,
+        ttl_seconds: *ttl_seconds,
+        features: ordinals_to_wire(features),
     }
-    let is_merged = matches!(write.kind(), wire::WriteKind::Put | wire::WriteKind::Update) && write.revert.is_none();
-    if !is_merged || !write.online || !write.kept_features.is_sorted() {
-        return Err(Error::invalid("kept features must be sorted, and of a put or an update for the online store"));
+}
+
+/// A patch from a message.
+///
+/// # Errors
+/// `Invalid`.
+pub fn patch_from_wire(patch: &wire::StandingPatch) -> Result<Patch, Error> {
+    let event_time = EventTime::from_parts(patch.event_seconds, patch.event_nanos)?;
+    Ok(Patch {
+        version: Version { event_time, stamp: WriteStamp(patch.stamp) },
+        ttl_seconds: patch.ttl_seconds,
+        features: ordinals_from_wire(&patch.features)?,
+    })
+}
+
+impl wire::RowResult {
+    /// The event time of the put whose values the row has, if any, and the patches since.
+    ///
+    /// # Errors
+    /// `Invalid`.
+    pub fn events(&self) -> Result<(Option<EventTime>, Vec<Patch>), Error> {
+        let time = EventTime::from_parts(self.event_seconds, self.event_nanos)?;
+        let patches = self.patches.iter().map(patch_from_wire).collect::<Result<_, _>>()?;
+        Ok(((self.has_put || self.patches.is_empty()).then_some(time), patches))
     }
-    let ordinals: Result<_, _> = write.kept_features.iter().map(|it| u16::try_from(*it).map(FeatureOrdinal)).collect();
-    let ordinals = ordinals.map_err(|_| Error::invalid("kept feature is out of range"))?;
-    Ok(Some(KeptFeatures { ordinals, are_required: write.requires_kept_features }))
+}
+
+fn named_from_wire(named: Option<&wire::NamedFeatures>) -> Result<Option<Box<NamedFeatures>>, Error> {
+    let named = named.ok_or_else(|| Error::invalid("a patch or an update must name features"))?;
+    let time_type = |index: u32| FeatureType::ALL.get(index as usize).ok_or_else(|| Error::invalid("unknown type"));
+    Ok(Some(Box::new(NamedFeatures {
+        ordinals: ordinals_from_wire(&named.ordinals)?,
+        protected: ordinals_from_wire(&named.protected)?,
+        time_type: named.time_type.map(time_type).transpose()?.copied(),
+    })))
+}
+
+/// The writes of a revert have the kind of the row that they write.
+fn kind_from_wire(write: &wire::Write) -> Result<(WriteKind, Option<Box<NamedFeatures>>), Error> {
+    Ok(match write.kind.as_ref().ok_or_else(|| Error::invalid("unknown write kind"))? {
+        Kind::Update(_) | Kind::Expiry(_) | Kind::Patch(write::Patch { is_update: true, .. }) if !write.online => {
+            return Err(Error::invalid("an update or an expiry goes to the online store"));
+        }
+        Kind::Put(_) => (WriteKind::Put, None),
+        Kind::Delete(it) => (if it.is_hard { WriteKind::HardDelete } else { WriteKind::SoftDelete }, None),
+        Kind::Patch(it) => {
+            let needs = if it.needs_others { Needs::OtherFeatures } else { Needs::Nothing };
+            (WriteKind::Patch(if it.is_update { Needs::Record } else { needs }), named_from_wire(it.named.as_ref())?)
+        }
+        Kind::Update(it) => (WriteKind::Update, named_from_wire(it.named.as_ref())?),
+        Kind::Expiry(it) => (WriteKind::Expiry { changed_at: WriteStamp(it.changed_at) }, None),
+        Kind::RevertMarker(it) => (if it.is_deleted { WriteKind::SoftDelete } else { WriteKind::Put }, None),
+        Kind::Restore(it) => {
+            for restored in it.patches.iter().filter_map(|restored| restored.patch.as_ref()) {
+                patch_from_wire(restored)?;
+            }
+            match it.version() {
+                wire::WriteKind::SoftDelete => (WriteKind::SoftDelete, None),
+                wire::WriteKind::HardDelete => (WriteKind::HardDelete, None),
+                _ => (WriteKind::Put, None),
+            }
+        }
+        Kind::V12(old) => return kind_from_wire(&crate::v12::upgrade(old)?),
+    })
 }
 
 /// A write from a message.
 ///
 /// # Errors
 /// `Invalid`, naming the field.
-pub fn write_from_wire(write: wire::Write) -> Result<Write, Error> {
-    let kind = match wire::WriteKind::try_from(write.kind) {
-        Ok(wire::WriteKind::Put) => WriteKind::Put,
-        Ok(wire::WriteKind::SoftDelete) => WriteKind::SoftDelete,
-        Ok(wire::WriteKind::HardDelete) => WriteKind::HardDelete,
-        Ok(kind @ (wire::WriteKind::Update | wire::WriteKind::Expiry)) if !write.online => {
-            let what = if kind == wire::WriteKind::Update { "an update" } else { "an expiry" };
-            return Err(Error::invalid(format!("{what} goes to the online store")));
-        }
-        Ok(wire::WriteKind::Update) => WriteKind::Update { based_on: WriteStamp(write.based_on) },
-        Ok(wire::WriteKind::Expiry) => WriteKind::Expiry { based_on: WriteStamp(write.based_on) },
-        Err(_) => return Err(Error::invalid(format!("unknown write kind {}", write.kind))),
-    };
+pub fn write_from_wire(write: &wire::Write) -> Result<Write, Error> {
+    let (kind, named) = kind_from_wire(write)?;
     let principal = str::from_utf8(&write.principal).map_err(|_| Error::invalid("principal is not UTF-8"))?;
     let stamped_feature = write.stamped_feature.map(|ordinal| u16::try_from(ordinal).map(FeatureOrdinal)).transpose();
     Ok(Write {
         id: WriteId(u128_from_wire("write id", &write.id)?),
-        idempotency: idempotency_from_wire(&write)?,
-        kept: kept_from_wire(&write)?.map(Box::new),
+        idempotency: idempotency_from_wire(write)?,
+        named,
         slot: Slot(u16::try_from(write.slot).map_err(|_| Error::invalid("slot is out of range"))?),
         epoch: Epoch(write.epoch),
         group: FeatureGroupId(write.feature_group),
-        record: RecordIdentifier::new(write.record)?,
+        record: RecordIdentifier::new(write.record.clone())?,
         event_time: EventTime::from_parts(write.event_seconds, write.event_nanos)?,
         stamped_feature: stamped_feature.map_err(|_| Error::invalid("stamped feature is out of range"))?,
         kind,
         targets: Targets { online: write.online, offline: write.offline },
         invoked_at_us: write.invoked_at_us,
-        row: write.row,
+        row: write.row.clone(),
         principal: (!principal.is_empty()).then(|| principal.into()),
     })
 }

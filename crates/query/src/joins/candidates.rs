@@ -41,7 +41,7 @@ pub(super) struct Candidate {
 }
 
 /// The newest events for a fixed number of lookups.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Candidates {
     /// Indexes of candidates. Node `n` of the first third has the children `2n` and `2n + 1`. The second third are the
     /// lookups' leaves, and the last their starts.
@@ -60,6 +60,15 @@ impl Candidates {
     pub(super) fn new(lookups: usize, schema: SchemaRef) -> Self {
         let (candidates, batches) = (Vec::new(), Vec::new());
         Self { tree: vec![NONE; 3 * lookups], candidates, schema, batches, batch_bytes: 0, compacted_bytes: 0 }
+    }
+
+    /// The same candidates with only some of their features.
+    pub(super) fn project(&self, columns: &[usize]) -> Result<Self, Error> {
+        let mut projected = Self { schema: self.schema.project(columns)?.into(), batch_bytes: 0, ..self.clone() };
+        for features in take(&mut projected.batches) {
+            projected.keep(features.project(columns)?);
+        }
+        Ok(projected)
     }
 
     /// Offers puts and deletes to their lookups. `features` has their rows.
@@ -167,7 +176,9 @@ impl Candidates {
         let ranks = pair.map(|Candidate { event, .. }| {
             (event.operation == Operation::Put, !event.is_imported(), event.expires_at().unwrap_or(EventTime::MAX))
         });
-        let differ = match pair.map(|candidate| candidate.event.source) {
+        let differ = match pair
+            .map(|it| if it.event.source == Source::OfflineOnly { Source::ChangeLog } else { it.event.source })
+        {
             [Source::File, Source::File] | [Source::ChangeLog, Source::ChangeLog] => {
                 ranks[0] != ranks[1] || self.features_differ(pair)?
             }

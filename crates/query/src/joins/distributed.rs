@@ -79,6 +79,10 @@ impl Workers {
         push: &mut (dyn FnMut(&RecordBatch) -> Result<(), Error> + Send),
     ) -> Result<bool, Error> {
         let Some(table) = history.version.as_ref().filter(|_| !self.addresses.is_empty()) else { return Ok(false) };
+        // A worker returns one event for each row of the spine, and the features of a patched record have several.
+        if history.spec.patched.is_some() {
+            return Ok(false);
+        }
         let size = table.plan_optimize(OptimizeScope::SmallFiles)?;
         if size.table_rows < EVENTS_PER_ROW_MIN * spine.row_count() as u64 {
             return Ok(false);

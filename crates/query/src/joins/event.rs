@@ -2,7 +2,9 @@
 //!
 //! Imported rows have these columns, too: `sql::tables::imported_rows` adds them when the table is read.
 
-use arrow::array::{Array, AsArray, Int32Array, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray};
+use arrow::array::{
+    Array, AsArray, BooleanArray, Int32Array, Int64Array, RecordBatch, StringArray, TimestampMicrosecondArray,
+};
 use arrow::buffer::NullBuffer;
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Int32Type, Int64Type, TimeUnit, TimestampMicrosecondType};
@@ -30,9 +32,14 @@ impl Event {
         matches!(self.source, Source::File | Source::NotServed)
     }
 
+    /// Whether the online store has taken the row also after a hard delete with a newer event time.
+    pub(super) fn outlives_earlier_resets(&self) -> bool {
+        matches!(self.source, Source::ChangeLog | Source::Backdated | Source::Restore)
+    }
+
     /// Whether the row has arrived after the stamp of its version.
     pub(super) fn is_backdated(&self) -> bool {
-        matches!(self.source, Source::Backdated | Source::Restore)
+        matches!(self.source, Source::Loaded | Source::Backdated | Source::Restore)
     }
 
     /// When the event expires, if it has a time to live.
@@ -43,15 +50,19 @@ impl Event {
     }
 }
 
-/// How a row has come into the table. Only a join with `only_written_by_cut_off` knows more than the first two ways.
+/// How a row has come into the table. Only a join with `only_written_by_cut_off` knows more than the first three ways.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Source {
     ChangeLog,
+    /// A write through a change log that was not meant for the online store.
+    OfflineOnly,
     /// A load or an external file.
     File,
     /// A load or a run that has not brought the row to the online store yet.
     NotServed,
     /// A load or a run, which has brought the row to the online store after its stamp.
+    Loaded,
+    /// The same for a row of a change log.
     Backdated,
     /// A revert, which has made the row the online version.
     Restore,
@@ -61,6 +72,8 @@ pub(super) enum Source {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Operation {
     Put,
+    /// Only [`super::feature_classes`] tells it from a put.
+    Patch,
     Delete,
     /// A hard delete.
     Reset,
@@ -78,6 +91,7 @@ pub(super) struct EventColumns {
     sequences: Option<NullBuffer>,
     expiries: TimestampMicrosecondArray,
     effective_stamps: Option<Int64Array>,
+    is_online: Option<BooleanArray>,
 }
 
 impl EventColumns {
@@ -89,6 +103,7 @@ impl EventColumns {
         let effective = only_written_by_cut_off.then(|| column(provenance::EFFECTIVE_STAMP, &DataType::Int64));
         Ok(Self {
             effective_stamps: effective.transpose()?.map(|stamps| stamps.as_primitive::<Int64Type>().clone()),
+            is_online: batch.column_by_name(provenance::IS_ONLINE).map(|column| column.as_boolean().clone()),
             micros: column(provenance::EVENT_TIME, &microseconds)?.as_primitive::<TimestampMicrosecondType>().clone(),
             nanos: column(provenance::EVENT_NANOS, &DataType::Int32)?.as_primitive::<Int32Type>().clone(),
             stamps: column(provenance::WRITE_STAMP, &DataType::Int64)?.as_primitive::<Int64Type>().clone(),
@@ -118,8 +133,9 @@ impl EventColumns {
         let (mut operation, restored) = operation(operations.value(row))?;
         let source = match (is_imported, self.effective(row), restored) {
             (true, Some(NOT_SERVED), _) => Source::NotServed,
-            (true, Some(_), _) => Source::Backdated,
+            (true, Some(_), _) => Source::Loaded,
             (true, None, _) => Source::File,
+            (false, None, _) if self.is_online.as_ref().is_some_and(|it| !it.value(row)) => Source::OfflineOnly,
             (false, None, _) => Source::ChangeLog,
             (false, Some(_), None) => Source::Backdated,
             (false, Some(_), Some(restored)) => {

@@ -11,14 +11,15 @@ use granary_types::invariants::{Invariant, check};
 use granary_types::ttl::is_fresh;
 use granary_types::{EventTime, supersedes};
 
-use super::candidates::{Candidates, Newest};
+use super::candidates::Newest;
 use super::event::{Event, Operation, Source};
+use super::feature_classes::FeatureClasses;
 use super::hidden_events::HiddenEvents;
 use super::lookups::{Lookups, VisibleEvent};
 use super::spine::column_indexes;
 use super::{Error, HISTORY, JoinSpec};
 
-/// Finds the newest version for each lookup among the puts and deletes of a history.
+/// Finds the newest event of each feature for each lookup.
 #[derive(Debug)]
 pub(super) struct GroupJoin<'a> {
     spec: &'a JoinSpec,
@@ -26,7 +27,7 @@ pub(super) struct GroupJoin<'a> {
     schema: SchemaRef,
     lookups: Arc<Lookups>,
     hidden: HiddenEvents,
-    candidates: Candidates,
+    classes: FeatureClasses<'a>,
 }
 
 /// The output columns of a join with a history of this schema.
@@ -48,8 +49,8 @@ impl<'a> GroupJoin<'a> {
     pub(super) fn new(spec: &'a JoinSpec, schema: SchemaRef, mut hidden: HiddenEvents) -> Self {
         hidden.finish();
         let lookups = Arc::clone(&hidden.lookups);
-        let candidates = Candidates::new(lookups.count(), Arc::clone(&schema));
-        Self { spec, schema, lookups, hidden, candidates }
+        let classes = FeatureClasses::new(spec, lookups.count(), Arc::clone(&schema));
+        Self { spec, schema, lookups, hidden, classes }
     }
 
     /// Adds a batch of the history. Batches can come in any order. Returns how many of its events count for a lookup.
@@ -58,7 +59,8 @@ impl<'a> GroupJoin<'a> {
     /// `MissingColumn`, `Damaged`.
     pub(super) fn push(&mut self, batch: &RecordBatch) -> Result<usize, Error> {
         let mut events = self.lookups.visible_events(batch)?;
-        events.retain(|visible| is_version(self.spec, &visible.event));
+        events.retain(|visible| is_version(&visible.event));
+        let masks = self.classes.read_patches(batch, &self.lookups, &mut events)?;
         if !self.hidden.is_empty() {
             for VisibleEvent { row, event, arrival, lookups: all, .. } in std::mem::take(&mut events) {
                 self.hidden.visible_ranges(&event, arrival, all.clone(), |lookups| {
@@ -68,20 +70,21 @@ impl<'a> GroupJoin<'a> {
         }
         let indexes = feature_columns(self.spec, batch.schema_ref())?;
         let columns = indexes.into_iter().map(|index| Arc::clone(batch.column(index))).collect();
-        self.candidates.push(RecordBatch::try_new(Arc::clone(&self.schema), columns)?, &events)?;
+        self.classes.push(&RecordBatch::try_new(Arc::clone(&self.schema), columns)?, &events, &masks)?;
         Ok(events.len())
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        self.lookups.memory_bytes() + self.hidden.memory_bytes() + self.candidates.memory_bytes()
+        self.lookups.memory_bytes() + self.hidden.memory_bytes() + self.classes.memory_bytes()
     }
 
-    /// The features of the events that are the newest for some lookup, including deletes, each once.
+    /// The features of the events that are the newest for some lookup, including deletes, each once. The history
+    /// must have no patches.
     ///
     /// # Errors
     /// `Undecidable`, also if another share of the history has a newer event. The coordinator then scans the history itself.
     pub(super) fn into_winners(self) -> Result<Vec<RecordBatch>, Error> {
-        let newest = self.candidates.finish(self.lookups.by_key())?;
+        let (_, newest) = self.classes.finish(&self.lookups).next().expect("there is a class")?;
         check_ties(self.spec, &self.lookups, &newest)?;
         Ok(newest.batches)
     }
@@ -91,46 +94,42 @@ impl<'a> GroupJoin<'a> {
     /// # Errors
     /// `BeyondRetention`, `Undecidable`.
     pub(super) fn finish(self) -> Result<JoinedFeatures, Error> {
-        let newest = self.candidates.finish(self.lookups.by_key())?;
-        check_invariants(self.spec, &self.hidden, &newest);
-        check_retention(self.spec, &self.lookups, &newest)?;
         check_updates(self.spec, &self.lookups)?;
-        check_ties(self.spec, &self.lookups, &newest)?;
-        let mut oldest_event_us = i64::MAX;
-        let mut record = |lookup: usize| {
-            let candidate =
-                newest.of(lookup).filter(|it| is_served(self.spec, &it.event, self.lookups.cut_off(lookup)))?;
-            oldest_event_us = oldest_event_us.min(candidate.event.version.event_time.micros());
-            Some((candidate.batch as usize, candidate.row as usize))
-        };
-        let null = (newest.batches.len(), 0);
-        let rows = self.lookups.of_rows().map(|lookup| lookup.and_then(&mut record).unwrap_or(null)).collect();
-        let column = |(index, field): (usize, &Arc<Field>)| {
-            let arrays = newest.batches.iter().map(|batch| Arc::clone(batch.column(index)));
-            arrays.chain([new_null_array(field.data_type(), 1)]).collect()
-        };
-        Ok(JoinedFeatures {
-            columns: self.schema.fields().iter().enumerate().map(column).collect(),
-            rows,
-            oldest_event_us,
-        })
+        let columns = vec![(0, Vec::new()); self.schema.fields().len()];
+        let mut joined = JoinedFeatures { columns, rows: Vec::new(), oldest_event_us: i64::MAX };
+        for class in self.classes.finish(&self.lookups) {
+            let (features, newest) = class?;
+            check_invariants(&self.hidden, &newest);
+            check_retention(self.spec, &self.hidden, &newest)?;
+            check_ties(self.spec, &self.lookups, &newest)?;
+            for (index, feature) in features.into_iter().enumerate() {
+                let arrays = newest.batches.iter().map(|batch| Arc::clone(batch.column(index)));
+                let null = new_null_array(self.schema.field(feature).data_type(), 1);
+                joined.columns[feature] = (joined.rows.len(), arrays.chain([null]).collect());
+            }
+            let mut record = |lookup: usize| {
+                let found =
+                    newest.of(lookup).filter(|it| is_served(self.spec, &it.event, self.lookups.cut_off(lookup)))?;
+                joined.oldest_event_us = joined.oldest_event_us.min(found.event.version.event_time.micros());
+                Some((found.batch as usize, found.row as usize))
+            };
+            let null = (newest.batches.len(), 0);
+            let rows = self.lookups.of_rows().map(|lookup| lookup.and_then(&mut record).unwrap_or(null)).collect();
+            joined.rows.push(rows);
+        }
+        Ok(joined)
     }
 }
 
-/// Whether an event competes with the other versions of its record.
-fn is_version(spec: &JoinSpec, event: &Event) -> bool {
-    match event.operation {
-        Operation::Put | Operation::Delete => event.source != Source::NotServed,
-        // An older event that was written later became the online value.
-        Operation::Reset => !spec.only_written_by_cut_off,
-        Operation::Marker => false,
-    }
+/// Whether an event competes with the other versions of its record. A hard delete hides them instead.
+fn is_version(event: &Event) -> bool {
+    !matches!(event.operation, Operation::Reset | Operation::Marker) && event.source != Source::NotServed
 }
 
-/// Whether a read at the cut-off returns the record, if `newest` is its newest version.
+/// Whether a read at the cut-off returns the values of the newest event.
 fn is_served(spec: &JoinSpec, newest: &Event, cut_off: EventTime) -> bool {
     let expires_at = newest.expires_at().filter(|_| !spec.ignores_ttl);
-    newest.operation == Operation::Put
+    newest.operation != Operation::Delete
         && is_fresh(newest.version.event_time, expires_at, spec.look_back_seconds, cut_off.nanos())
 }
 
@@ -154,14 +153,16 @@ pub(super) fn check_updates(spec: &JoinSpec, lookups: &Lookups) -> Result<(), Er
 }
 
 /// Refuses the join if an event that retention has removed could change the features of a lookup.
-fn check_retention(spec: &JoinSpec, lookups: &Lookups, newest: &Newest) -> Result<(), Error> {
+fn check_retention(spec: &JoinSpec, hidden: &HiddenEvents, newest: &Newest) -> Result<(), Error> {
+    let lookups = &hidden.lookups;
     let Some((group, removed)) = &spec.removed else { return Ok(()) };
     // The table has these times in microseconds, rounded down.
     let end_of = |micros: i64| EventTime::from_nanos(i128::from(micros) * 1_000 + 999);
     let removed_until = end_of(removed.last_event_us).unwrap_or(EventTime::MAX);
-    for lookup in 0..lookups.count() {
+    for (lookup, key_end) in lookups.by_key().flat_map(|of_key| of_key.clone().map(move |it| (it, of_key.end))) {
         let (cut_off, found) = (lookups.cut_off(lookup), newest.of(lookup).map(|candidate| &candidate.event));
         let may_be_newest = found.is_none_or(|event| event.version.event_time <= removed_until)
+            && !hidden.has_reset_after(removed_until, lookup, key_end)
             && is_fresh(removed_until, None, spec.look_back_seconds, cut_off.nanos());
         let may_be_served = spec.ignores_ttl || cut_off.micros() <= removed.last_expiry_us;
         if may_be_newest && (may_be_served || found.is_some_and(|event| is_served(spec, event, cut_off))) {
@@ -175,7 +176,7 @@ fn check_retention(spec: &JoinSpec, lookups: &Lookups, newest: &Newest) -> Resul
 /// Checks for each lookup PIT-1, that its event is a version which an online read could have had (TS-1), and PIT-2 against
 /// the event that the key's previous lookup has found. A candidate does not keep its arrival, so whether a backdated
 /// event is hidden is not checked.
-fn check_invariants(spec: &JoinSpec, hidden: &HiddenEvents, newest: &Newest) {
+fn check_invariants(hidden: &HiddenEvents, newest: &Newest) {
     let lookups = &hidden.lookups;
     for of_key in lookups.by_key() {
         let mut previous: Option<&Event> = None;
@@ -185,7 +186,7 @@ fn check_invariants(spec: &JoinSpec, hidden: &HiddenEvents, newest: &Newest) {
             let is_visible = found.is_none_or(|event| lookups.visible_at(event, event.version.stamp) <= cut_off);
             check(Invariant::NothingAfterCutOff, is_visible, || format!("{found:?} was joined as of {cut_off}"));
             let could_be_online =
-                found.is_none_or(|event| is_version(spec, event) && (event.is_backdated() || counts(event)));
+                found.is_none_or(|event| is_version(event) && (event.is_backdated() || counts(event)));
             check(Invariant::TrainingEqualsServing, could_be_online, || format!("{found:?} is hidden as of {cut_off}"));
             if let Some(previous) = previous.filter(|event| !event.is_backdated() && counts(event)) {
                 let is_newest = found.is_some_and(|found| !supersedes(&previous.version, &found.version));
@@ -199,10 +200,10 @@ fn check_invariants(spec: &JoinSpec, hidden: &HiddenEvents, newest: &Newest) {
 /// The features of one feature group for a block of the spine.
 #[derive(Debug)]
 pub(super) struct JoinedFeatures {
-    /// For each feature, arrays with its values. The last one has one null.
-    columns: Vec<Vec<ArrayRef>>,
-    /// For each row of the spine, the array and the row of its values.
-    rows: Vec<(usize, usize)>,
+    /// For each feature, an index in `rows`, and arrays with its values. The last one has one null.
+    columns: Vec<(usize, Vec<ArrayRef>)>,
+    /// For each class of features and each row of the spine, the array and the row of its values.
+    rows: Vec<Vec<(usize, usize)>>,
     /// The oldest event time of a joined record; the greatest time if there is none.
     pub(super) oldest_event_us: i64,
 }
@@ -211,25 +212,25 @@ impl JoinedFeatures {
     /// `arrays` has the values of each feature, one for each lookup.
     pub(super) fn of_lookups(lookups: &Lookups, arrays: Vec<ArrayRef>) -> Self {
         let columns =
-            arrays.iter().map(|values| vec![Arc::clone(values), new_null_array(values.data_type(), 1)]).collect();
+            arrays.iter().map(|values| (0, vec![Arc::clone(values), new_null_array(values.data_type(), 1)])).collect();
         Self {
             columns,
-            rows: lookups.of_rows().map(|lookup| lookup.map_or((1, 0), |lookup| (0, lookup))).collect(),
+            rows: vec![lookups.of_rows().map(|lookup| lookup.map_or((1, 0), |lookup| (0, lookup))).collect()],
             oldest_event_us: i64::MAX,
         }
     }
 
     /// The output columns for some rows of the spine.
     pub(super) fn of_rows(&self, rows: Range<usize>) -> Result<Vec<ArrayRef>, Error> {
-        let column = |arrays: &Vec<ArrayRef>| {
+        let column = |(class, arrays): &(usize, Vec<ArrayRef>)| {
             let arrays: Vec<&dyn Array> = arrays.iter().map(AsRef::as_ref).collect();
-            Ok(interleave(&arrays, &self.rows[rows.clone()])?)
+            Ok(interleave(&arrays, &self.rows[*class][rows.clone()])?)
         };
         self.columns.iter().map(column).collect()
     }
 
     pub(super) fn memory_bytes(&self) -> usize {
-        let values: usize = self.columns.iter().flatten().map(|array| array.get_array_memory_size()).sum();
-        values + self.rows.len() * size_of::<(usize, usize)>()
+        let values: usize = self.columns.iter().flat_map(|it| &it.1).map(|array| array.get_array_memory_size()).sum();
+        values + self.rows.iter().map(Vec::len).sum::<usize>() * size_of::<(usize, usize)>()
     }
 }

@@ -1,8 +1,9 @@
 //! The events that other events hide from a lookup, although they may be the newest.
 //!
 //! The marker of a revert hides the events that it names. With `only_written_by_cut_off` it does so from when it was
-//! written. A hard delete then hides the older versions that were written before it, and the marker of a restore hides all that
-//! has arrived before it. Markers and hard deletes are read before the history.
+//! written, and the marker of a restore hides the puts and deletes that have arrived before it. A hard delete hides the older
+//! events. If the online store has taken such an event after the delete, it is hidden only until its write. Markers and hard
+//! deletes are read before the history.
 
 use std::collections::HashMap;
 use std::mem::size_of;
@@ -12,7 +13,7 @@ use std::sync::Arc;
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Int64Type};
-use granary_types::{Version, WriteStamp, supersedes};
+use granary_types::{EventTime, Version, WriteStamp, supersedes};
 
 use super::event::{Event, Operation, Source, stamp};
 use super::lookups::{Lookups, VisibleEvent};
@@ -28,7 +29,7 @@ pub(super) struct HiddenEvents {
     pub(super) lookups: Arc<Lookups>,
     /// The first lookup that sees a revert, by the key and the stamp of the events that it takes back.
     reverts: HashMap<(Key, WriteStamp), usize, ahash::RandomState>,
-    /// Only with `only_written_by_cut_off`. After [`Self::finish`] they are sorted by key and by first lookup.
+    /// After [`Self::finish`] they are sorted by key and by first lookup.
     resets: Vec<Reset>,
     /// Only with `only_written_by_cut_off`: the key, the arrival and the first lookup of each restore. After
     /// [`Self::finish`] they are sorted, and each has the first lookup that sees it or a later restore of its key.
@@ -64,7 +65,7 @@ impl HiddenEvents {
                 *first = first_lookup.min(*first);
             } else if event.source == Source::Restore {
                 self.restores.push((key, arrival, first_lookup));
-            } else if event.operation == Operation::Reset && self.lookups.only_written_by_cut_off() {
+            } else if event.operation == Operation::Reset {
                 self.resets.push(Reset {
                     key,
                     first_lookup,
@@ -85,6 +86,9 @@ impl HiddenEvents {
                 of_key[index - 1].2 = of_key[index - 1].2.min(of_key[index].2);
             }
         }
+        if !self.lookups.only_written_by_cut_off() {
+            self.resets.retain(|reset| !self.reverts.contains_key(&(reset.key, reset.version.stamp)));
+        }
         self.resets.sort_unstable_by_key(|reset| (reset.key, reset.first_lookup));
         for of_key in self.resets.chunk_by_mut(|one, other| one.key == other.key) {
             for index in 1..of_key.len() {
@@ -100,7 +104,6 @@ impl HiddenEvents {
     }
 
     /// Calls `found` with each part of `lookups` from which `event` is not hidden. `lookups` end with those of their key.
-    /// There are several parts only if a hard delete was reverted.
     pub(super) fn visible_ranges(
         &self,
         event: &Event,
@@ -109,8 +112,16 @@ impl HiddenEvents {
         mut found: impl FnMut(Range<usize>),
     ) {
         let (key, mut start) = (lookups.end, lookups.start);
-        let end = self.reverted_from(key, event.version.stamp).min(self.restored_from(key, arrival));
-        // The row of an online load counts as put before the hard deletes since its stamp.
+        let restored = if event.operation == Operation::Patch { key } else { self.restored_from(key, arrival) };
+        let end = self.reverted_from(key, event.version.stamp).min(restored);
+        if let Some(reset) =
+            self.resets_after(key, event.version).next().filter(|_| !self.lookups.only_written_by_cut_off())
+        {
+            if start < reset.first_lookup.min(end) {
+                found(start..reset.first_lookup.min(end));
+            }
+            start = reset.first_lookup.max(self.lookups.first_after(lookups, event.version.stamp));
+        }
         let written = if event.source == Source::Restore { arrival } else { event.version.stamp };
         for reset in self.resets_hiding(key, event, written) {
             if start >= end {
@@ -144,11 +155,23 @@ impl HiddenEvents {
         self.restores.get(next).filter(|(key_of, ..)| *key_of == key).map_or(key, |(.., first)| *first)
     }
 
-    /// The hard deletes that hide an event, by their first lookups. Rows from files have never been online, so the
-    /// time of their writing does not matter: an old file must not bring back a deleted record.
+    /// The hard deletes of a key, from the first one that is newer than a version.
+    fn resets_after(&self, key: Key, version: Version) -> impl Iterator<Item = &Reset> {
+        let first = self.resets.partition_point(|reset| (reset.key, reset.latest_version) <= (key, version));
+        self.resets[first..].iter().take_while(move |reset| reset.key == key)
+    }
+
+    /// Whether a lookup, whose key has the lookups up to `key_end`, sees a hard delete after an event time.
+    pub(super) fn has_reset_after(&self, event_time: EventTime, lookup: usize, key_end: usize) -> bool {
+        let first = self.resets_after(key_end, Version { event_time, stamp: WriteStamp(u64::MAX) }).next();
+        first.is_some_and(|it| (it.first_lookup..self.reverted_from(key_end, it.version.stamp)).contains(&lookup))
+    }
+
+    /// The hard deletes that hide an event for good, by their first lookups. An old file must not bring back a deleted
+    /// record, whenever it is loaded.
     fn resets_hiding<'a>(&'a self, key: Key, event: &'a Event, written: WriteStamp) -> impl Iterator<Item = &'a Reset> {
         let hides = move |version: &Version, stamp: WriteStamp| {
-            supersedes(version, &event.version) && (event.is_imported() || stamp > written)
+            supersedes(version, &event.version) && (!event.outlives_earlier_resets() || stamp > written)
         };
         let is_before =
             |reset: &Reset| reset.key < key || (reset.key == key && !hides(&reset.latest_version, reset.latest_stamp));

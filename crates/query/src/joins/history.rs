@@ -22,12 +22,13 @@ use super::key_index::KeyRange;
 use super::lookups::Lookups;
 use super::spine::{Spine, column_index};
 use super::view_join::{ViewJoin, narrowed};
-use super::view_scan::{Streams, ViewScan};
+use super::view_scan::{Streams, ViewScan, patched_table};
 use super::{HISTORY, JoinSpec, JoinedGroup, provenance};
 use crate::Error;
 use crate::expressions::Planner;
 use crate::sql::Session;
 use crate::tables::open_tables::Scannable;
+use crate::tables::patches::PatchedTable;
 use crate::tables::valid_rows::{self, is_restore};
 
 /// A feature group's table at one version, and how it is joined.
@@ -42,6 +43,8 @@ pub(super) struct History {
     pub(super) identifier: DataType,
     /// Set if the group is a view. The table is then that of its source.
     pub(super) view: Option<Arc<ViewJoin>>,
+    /// The table, if it has patches.
+    patched: Option<PatchedTable>,
     /// The stamp before which the table no longer knows which loaded rows were served.
     stages_forgotten_until: Option<i64>,
     /// The oldest event time of the records that were joined so far. Not for a view.
@@ -70,10 +73,22 @@ impl History {
             updates.check_nothing_undone(&source.name)?;
             spec.updates = spec.only_written_by_cut_off.then(|| (source.name.clone(), updates));
         }
-        let oldest_joined_us = Arc::new(i64::MAX.into());
-        Self { group, table, version, spec, identifier, view: None, stages_forgotten_until: None, oldest_joined_us }
-            .with_publications(session)
-            .await
+        let (oldest_joined_us, patched) =
+            (Arc::new(i64::MAX.into()), patched_table(&source, &table, version.as_ref()).await?);
+        spec.patched = patched.is_some().then_some(source);
+        Self {
+            group,
+            table,
+            version,
+            spec,
+            identifier,
+            view: None,
+            patched,
+            stages_forgotten_until: None,
+            oldest_joined_us,
+        }
+        .with_publications(session)
+        .await
     }
 
     /// A model gets the rows of a load or a run some time after their commit. Gives the rows that time as their effective
@@ -97,7 +112,7 @@ impl History {
         let scan = ViewScan::new(
             planner,
             session,
-            (&source, Arc::clone(&self.table)),
+            (&source, Arc::clone(&self.table), self.patched.clone()),
             narrowed(view, &features),
             Streams::default(),
         )?;
@@ -156,7 +171,9 @@ impl History {
     }
 
     fn provenance<'a>(&self) -> impl Iterator<Item = &'a str> + use<'a> {
-        provenance::ALL.into_iter().chain(self.spec.only_written_by_cut_off.then_some(provenance::EFFECTIVE_STAMP))
+        let effective = self.spec.only_written_by_cut_off.then_some(provenance::EFFECTIVE_STAMP);
+        let features = self.spec.patched.as_ref().map(|_| provenance::FEATURES);
+        provenance::ALL.into_iter().chain([provenance::IS_ONLINE]).chain(effective).chain(features)
     }
 
     /// The schema of [`Self::event_columns`].
@@ -188,9 +205,9 @@ impl History {
         last: EventTime,
         mut reserve: impl FnMut(usize) -> Result<(), Error>,
     ) -> Result<HiddenEvents, Error> {
-        let mut hides = ident(provenance::OPERATION).eq(lit("revert"));
+        let mut hides = ident(provenance::OPERATION).in_list(vec![lit("revert"), lit("reset")], false);
         if self.spec.only_written_by_cut_off {
-            hides = hides.or(ident(provenance::OPERATION).eq(lit("reset"))).or(is_restore());
+            hides = hides.or(is_restore());
         }
         let (filter, names) = (hides.and(self.is_not_after(last)?), vec![provenance::REVERTED_STAMP]);
         let mut batches = self.scan(session, &lookups, filter, names).await?;

@@ -30,7 +30,7 @@ pub(super) struct Lookups {
 }
 
 /// An event in a batch of the history, and the lookups that see it.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct VisibleEvent {
     pub(super) row: usize,
     pub(super) event: Event,
@@ -121,6 +121,11 @@ impl Lookups {
         }
         let written = EventTime::from_nanos(i128::from(arrival.0)).expect("u64 nanoseconds end in 2554");
         event.version.event_time.max(written)
+    }
+
+    /// The first of some lookups of one key whose cut-off is not before a write, or else their end.
+    pub(super) fn first_after(&self, lookups: Range<usize>, write: WriteStamp) -> usize {
+        lookups.start + self.cut_offs[lookups].partition_point(|cut_off| cut_off.nanos() < write.0.into())
     }
 
     /// The events in a batch of the history that some lookup sees.

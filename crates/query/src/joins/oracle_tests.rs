@@ -91,8 +91,8 @@ fn oracle(rows: &[Row], spine: SpineRow, rules: Rules) -> Option<i64> {
     events.sort_by_key(|(_, row)| row.version);
     let mut online = Cell::default();
     for (arrival, (number, row)) in (1..).zip(&events) {
-        // Events arrive at their event times, unless the join asks what was known then.
-        let is_late = rules.only_written_by_cut_off && !row.imported;
+        // The online store takes an older write after a hard delete.
+        let is_late = !row.imported && (rules.only_written_by_cut_off || i128::from(row.version.stamp.0) <= cut_off);
         let version = Version { stamp: WriteStamp(arrival), ..row.version };
         let outlives = |reset: &(i64, &Row)| {
             reset.1.kind != Kind::Reset
@@ -101,10 +101,7 @@ fn oracle(rows: &[Row], spine: SpineRow, rules: Rules) -> Option<i64> {
                 || (row.is_restore() && row.arrival() > reset.1.arrival())
         };
         online = online.merge(match row.kind {
-            Kind::Reset if !rules.only_written_by_cut_off => Cell::reset_at(version.stamp),
-            Kind::Put | Kind::Delete | Kind::RestorePut | Kind::RestoreDelete
-                if !rules.only_written_by_cut_off || events.iter().all(outlives) =>
-            {
+            Kind::Put | Kind::Delete | Kind::RestorePut | Kind::RestoreDelete if events.iter().all(outlives) => {
                 Cell::of(version, matches!(row.kind, Kind::Put | Kind::RestorePut).then_some((*number, *row)))
             }
             _ => Cell::default(),
@@ -158,6 +155,7 @@ fn spec(rules: Rules) -> JoinSpec {
         ignores_ttl: rules.ignores_ttl,
         removed: None,
         updates: None,
+        patched: None,
         signature: Default::default(),
     }
 }

@@ -145,6 +145,7 @@ fn joined_group(
         ignores_ttl: join.ignore_ttl,
         removed: None,
         updates: None,
+        patched: None,
         signature: Signature { role: join.role.clone(), requested, outputs: Vec::new() },
     };
     let as_of = join.as_of.map(|as_of| match as_of {

@@ -2,7 +2,8 @@
 //!
 //! An event is a record identifier with an event time, and may have several rows. A first scan finds such events by the
 //! hashes of these two columns. If there are some, a second scan reads the stamps of their rows. The last scan
-//! evaluates the view's expressions. A period with too many rows is split, by time and then by hash.
+//! evaluates the view's expressions. A period with too many rows is split, by time and then by hash. A patch comes as a later
+//! write of the put that it corrects.
 
 mod decoder;
 mod versions;
@@ -19,7 +20,7 @@ use datafusion::prelude::{Expr, ident, lit};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
-use granary_offline_store::STREAM;
+use granary_offline_store::{OfflineTable, STREAM};
 use granary_types::computed::WindowView;
 use granary_types::{ApiError, ErrorKind, FeatureGroup};
 use granary_views::{Offsets, TableEvent, is_after};
@@ -35,6 +36,10 @@ use crate::error::Error;
 use crate::expressions::{Planner, SqlProgram};
 use crate::repeats::{Identities, identity};
 use crate::sql::Session;
+use crate::tables::patches::fold::COUNTS_FROM;
+use crate::tables::patches::records::Records;
+use crate::tables::patches::{PatchedTable, has_patches};
+use crate::tables::valid_rows;
 
 /// The memory for a row in the second scan.
 const VERSION_BYTES: usize = 224;
@@ -67,10 +72,30 @@ impl Wanted<'_> {
     }
 }
 
+/// The table of a group as one with patches, if it has any. `rows` are all rows of `version`.
+pub(super) async fn patched_table(
+    group: &Arc<FeatureGroup>,
+    rows: &Arc<dyn TableProvider>,
+    version: Option<&OfflineTable>,
+) -> Result<Option<PatchedTable>, Error> {
+    let Some(version) = version else { return Ok(None) };
+    let markers = version.markers().await?;
+    let table = || {
+        Ok(PatchedTable::new(
+            Arc::clone(group),
+            Arc::clone(rows),
+            valid_rows::events(Arc::clone(rows), group, &markers, None)?,
+        ))
+    };
+    has_patches(&**rows, &markers).then(table).transpose()
+}
+
 /// A view over one version of its source's table.
+#[derive(Clone)]
 pub(super) struct ViewScan {
     session: Session,
     rows: Arc<dyn TableProvider>,
+    pub(super) patched: Option<PatchedTable>,
     pub(super) decoder: Arc<Decoder>,
 }
 
@@ -111,14 +136,14 @@ impl ViewScan {
     pub(super) fn new(
         planner: &Planner,
         session: &Session,
-        (source, rows): (&FeatureGroup, Arc<dyn TableProvider>),
+        (source, rows, patched): (&FeatureGroup, Arc<dyn TableProvider>, Option<PatchedTable>),
         view: WindowView,
         streams: Streams,
     ) -> Result<Self, Error> {
         let program = SqlProgram::compile(planner, &view.expressions().cloned().collect::<Vec<_>>())?;
         let identifier = source.record_identifier_feature().name.clone();
         let decoder = Arc::new(Decoder { identifier, layout: Layout::of(&view), view, program, streams });
-        Ok(Self { session: session.clone(), rows, decoder })
+        Ok(Self { session: session.clone(), rows, patched, decoder })
     }
 
     pub(super) fn layout(&self) -> &Layout {
@@ -140,6 +165,10 @@ impl ViewScan {
     ) -> BoxFuture<'a, Result<u64, Error>> {
         Box::pin(async move {
             let micros = period.start.div_euclid(1_000)..period.end.div_euclid(1_000) + 1;
+            if let Some(patched) = self.patched.as_ref().filter(|_| !matches!(wanted, Wanted::RewrittenAfter(_))) {
+                let corrected = self.of_table(patched.corrections(micros.start, i64::MAX, wanted.needs_arrivals()));
+                return corrected.run(period, wanted, bytes_max, visit).await;
+            }
             let (mut parts, mut errors) = (vec![Part { micros, share: 0, shares: 1 }], 0);
             while let Some(part) = parts.pop() {
                 let mut sample = Vec::new();
@@ -153,9 +182,7 @@ impl ViewScan {
                 if sample.is_empty() || (matches!(wanted, Wanted::RewrittenAfter(_)) && versions.standing.is_empty()) {
                     continue;
                 }
-                let features = self.decoder.program.variables.iter().map(|variable| variable.name.as_str());
-                let names = features.chain(self.provenance(wanted)).collect();
-                let mut batches = self.scan(&part, names, Decoder::events).await?;
+                let mut batches = self.scan(&part, self.event_columns(wanted), Decoder::events).await?;
                 while let Some(batch) = batches.try_next().await? {
                     visit_batch(&batch, wanted, &mut versions, visit)?;
                     errors += batch.errors;
@@ -163,6 +190,34 @@ impl ViewScan {
             }
             Ok(errors)
         })
+    }
+
+    /// Visits all that the events from a time on are or were, for those of some records that have patches.
+    pub(super) fn visit_patched<'a>(
+        &'a self,
+        from: i64,
+        records: Records,
+        visit: Visit<'a>,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(async move {
+            let Some(patched) = &self.patched else { return Ok(()) };
+            let part = Part { micros: from.div_euclid(1_000)..i64::MAX / 1_000, share: 0, shares: 1 };
+            let versions = self.of_table(patched.corrections(part.micros.start, i64::MAX, false).of_records(records));
+            let mut batches = versions.scan(&part, self.event_columns(Wanted::Events), Decoder::events).await?;
+            while let Some(batch) = batches.try_next().await? {
+                batch.rows().filter_map(|(_, event)| event).try_for_each(|event| visit(event, &ALWAYS))?;
+            }
+            Ok(())
+        })
+    }
+
+    fn of_table(&self, rows: PatchedTable) -> Self {
+        Self { rows: Arc::new(rows), patched: None, ..self.clone() }
+    }
+
+    fn event_columns(&self, wanted: Wanted<'_>) -> Vec<&str> {
+        let features = self.decoder.program.variables.iter().map(|variable| variable.name.as_str());
+        features.chain(self.provenance(wanted)).collect()
     }
 
     fn provenance<'a>(&self, wanted: Wanted<'_>) -> Vec<&'a str> {
@@ -223,7 +278,8 @@ impl ViewScan {
 
     /// The second scan.
     async fn read_versions(&self, part: &Part, wanted: Wanted<'_>, versions: &mut Versions) -> Result<(), Error> {
-        let names = [self.provenance(wanted), vec![REVERTED_STAMP]].concat();
+        let mut names = [self.provenance(wanted), vec![REVERTED_STAMP]].concat();
+        names.extend(self.rows.schema().index_of(COUNTS_FROM).map(|_| COUNTS_FROM));
         let (mut batches, mut found) = (self.scan(part, names, |_, batch, keys| Ok((batch, keys))).await?, Vec::new());
         let as_known = wanted.needs_arrivals();
         while let Some((batch, mut keys)) = batches.try_next().await? {
@@ -233,11 +289,13 @@ impl ViewScan {
             for RowKey { row, time, record } in keys {
                 let (event, reverted) = (events.event(row)?, number_at(reverted, row));
                 if reverted.is_some() || (event.operation != Operation::Marker && event.source != Source::Restore) {
+                    let arrival = if as_known { events.arrival(row, &event)?.0.cast_signed() } else { i64::MIN };
+                    let counts_from = batch.column_by_name(COUNTS_FROM).and_then(|times| number_at(times, row));
                     found.push(Version {
                         order: EventOrder { time, stamp: reverted.unwrap_or(event.version.stamp.0), record },
                         is_revert: reverted.is_some(),
                         is_put: event.operation == Operation::Put,
-                        known_from: if as_known { events.arrival(row, &event)?.0.cast_signed() } else { i64::MIN },
+                        known_from: counts_from.map_or(arrival, |time| time.cast_signed().max(arrival)),
                         is_new: matches!(wanted, Wanted::RewrittenAfter(offsets) if is_after(position(row), offsets)),
                     });
                 }

@@ -7,21 +7,22 @@ use std::sync::Arc;
 use arrow::array::AsArray;
 use arrow::datatypes::TimestampMicrosecondType;
 use datafusion::functions_aggregate::expr_fn::{max, min};
-use datafusion::prelude::ident;
+use datafusion::prelude::{DataFrame, ident};
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use granary_offline_store::{OfflineTable, STREAM};
 use granary_types::{ApiError, FeatureGroup};
-use granary_views::{Offsets, SourceTable, TableState, Visitor, is_after};
+use granary_views::{Offsets, SourceTable, TableEvent, TableState, Visitor, is_after};
 use granary_windows::{DAY, MINUTE};
 use parking_lot::Mutex;
 
 use super::environment::JoinEnvironment;
 use super::provenance::{EVENT_TIME, SEQUENCE};
-use super::view_scan::{ViewScan, Wanted};
+use super::view_scan::{ViewScan, Wanted, patched_table};
 use crate::error::Error;
 use crate::sql::Session;
 use crate::tables::open_tables::Scannable;
+use crate::tables::patches::records::Records;
 
 /// The new rows are looked for in at most this many periods of event time, each of which takes a scan.
 const PERIODS_MAX: usize = 8;
@@ -60,10 +61,11 @@ impl ViewTable {
                 state.fingerprint = table.fingerprint().await?;
                 state.removed_until = table.removed_history()?.map(|removed| nanos(removed.last_event_us) + 999);
             }
+            let patched = patched_table(&source, &opened.provider, opened.table.as_ref()).await?;
             let scan = ViewScan::new(
                 &environment.planner,
                 &session,
-                (&source, Arc::clone(&opened.provider)),
+                (&source, Arc::clone(&opened.provider), patched),
                 group.as_view()?.clone(),
                 shards.iter().map(|shard| (shard.stream.to_string(), shard.id)).collect(),
             )?;
@@ -73,7 +75,12 @@ impl ViewTable {
 
     async fn visit(&self, period: Range<i64>, wanted: Wanted<'_>, visit: Visitor<'_>) -> Result<(), Error> {
         let memory = self.session.reserve_memory("view scan", self.scan_bytes)?;
-        self.scan.run(period, wanted, memory.size(), &mut |event, _| Ok(visit(event)?)).await.map(drop)
+        // A put that a patch has corrected counts only until that patch.
+        let mut visit = |event: TableEvent<'_>, cut_offs: &Range<i64>| match cut_offs.end {
+            i64::MAX => Ok(visit(event)?),
+            _ => Ok(()),
+        };
+        self.scan.run(period, wanted, memory.size(), &mut visit).await.map(drop)
     }
 
     /// Refuses a table that a training set would refuse, because another program has changed it.
@@ -97,15 +104,8 @@ impl ViewTable {
     }
 
     /// Periods that cover the event times of the rows after `checked`, from the time `from` on.
-    async fn new_periods(&self, table: &OfflineTable, from: i64, checked: &Offsets) -> Result<Vec<Range<i64>>, Error> {
-        let (files, mut minutes) = (self.new_files(table, checked)?, BTreeSet::new());
-        if files.is_empty() {
-            return Ok(Vec::new());
-        }
-        let rows = self
-            .session
-            .read(self.session.files(table, &files).await?)?
-            .select([EVENT_TIME, STREAM, SEQUENCE].map(ident))?;
+    async fn new_periods(&self, files: DataFrame, from: i64, checked: &Offsets) -> Result<Vec<Range<i64>>, Error> {
+        let (rows, mut minutes) = (files.select([EVENT_TIME, STREAM, SEQUENCE].map(ident))?, BTreeSet::new());
         let mut batches = rows.execute_stream().await?;
         while let Some(batch) = batches.try_next().await? {
             let (times, position) =
@@ -121,6 +121,23 @@ impl ViewTable {
             }
         }
         Ok(periods_of(&Vec::from_iter(minutes)))
+    }
+
+    async fn visit_rewritten(&self, from: i64, checked: &Offsets, visit: Visitor<'_>) -> Result<(), Error> {
+        let Some(table) = &self.opened.table else { return Ok(()) };
+        let files = self.new_files(table, checked)?;
+        if files.is_empty() {
+            return Ok(());
+        }
+        let files = self.session.read(self.session.files(table, &files).await?)?;
+        for period in self.new_periods(files.clone(), from, checked).await? {
+            self.visit(period, Wanted::RewrittenAfter(checked), visit).await?;
+        }
+        let Some(patched) = &self.scan.patched else { return Ok(()) };
+        // Any new row of a record can change which put its patches correct.
+        let identifiers = files.select([ident(&patched.group.record_identifier_feature().name)])?;
+        let records = Records::collect(identifiers.execute_stream().await?).await?;
+        self.scan.visit_patched(from, records, &mut |event, _| Ok(visit(event)?)).await
     }
 }
 
@@ -164,13 +181,7 @@ impl SourceTable for ViewTable {
         checked: &'a Offsets,
         visit: Visitor<'a>,
     ) -> BoxFuture<'a, Result<(), ApiError>> {
-        Box::pin(async move {
-            let Some(table) = &self.opened.table else { return Ok(()) };
-            for period in self.new_periods(table, from, checked).await? {
-                self.visit(period, Wanted::RewrittenAfter(checked), visit).await?;
-            }
-            Ok(())
-        })
+        Box::pin(async move { Ok(self.visit_rewritten(from, checked, visit).await?) })
     }
 }
 

@@ -1,21 +1,22 @@
 //! The queries over the whole history of a feature group that jobs need.
 
-use std::ops::RangeInclusive;
 use std::sync::Arc;
 
-use arrow::array::RecordBatch;
+use arrow::array::{AsArray, RecordBatch};
+use arrow::datatypes::{DataType, Int64Type};
 use datafusion::common::{JoinType, ScalarValue};
-use datafusion::logical_expr::Expr;
+use datafusion::functions_aggregate::expr_fn::max;
+use datafusion::logical_expr::{Expr, cast};
 use datafusion::prelude::{DataFrame, ident, lit};
 use futures::future::BoxFuture;
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use granary_offline_store::{
-    EFFECTIVE_STAMP, EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, IS_ONLINE, MERGED_STAMP, OPERATION, OfflineTable,
-    Operation, PRINCIPAL, PastLoad, REVERTED_STAMP, SEQUENCE, STREAM, WRITE_STAMP, WRITE_TIME,
+    EFFECTIVE_STAMP, EVENT_NANOS, EVENT_TIME, EXPIRES_AT, FEATURES, IS_DELETED, IS_ONLINE, MERGED_STAMP, OPERATION,
+    OfflineTable, Operation, PRINCIPAL, PastLoad, REVERTED_STAMP, SEQUENCE, STREAM, WRITE_STAMP, WRITE_TIME,
 };
 use granary_proto::v1::RevertRequest;
-use granary_types::{FeatureGroup, FeatureType, WriteStamp};
+use granary_types::{FeatureGroup, FeatureType};
 
 use crate::Error;
 use crate::joins::arrivals::effective_stamps;
@@ -75,11 +76,26 @@ impl TableHistory {
                 MERGED_STAMP,
                 IS_ONLINE,
                 EFFECTIVE_STAMP,
+                FEATURES,
             ];
             let columns = features.chain(provenance).map(ident).chain([is_selected.alias(SELECTED)]);
             let history = history.select(columns.collect::<Vec<Expr>>())?;
             let rows = affected.join_on(history, JoinType::RightSemi, [ident("granary_affected").eq(key)])?;
             execute(rows.sort(vec![ident(identifier).sort(true, false)])?).await
+        })
+    }
+
+    /// How far the event time of a put was ahead of its write at most, in microseconds.
+    ///
+    /// # Errors
+    /// If the query fails.
+    pub fn longest_lead_us(self) -> BoxFuture<'static, Result<i64, Error>> {
+        Box::pin(async move {
+            let micros = |name| cast(ident(name), DataType::Int64);
+            let puts = self.rows.filter(is_any_of(&[Operation::Put]))?;
+            let lead =
+                puts.aggregate(Vec::new(), vec![max(micros(EVENT_TIME) - micros(WRITE_TIME))])?.collect().await?;
+            Ok(lead.iter().flat_map(|it| it.column(0).as_primitive::<Int64Type>()).flatten().next().unwrap_or(0))
         })
     }
 
@@ -107,21 +123,14 @@ impl TableHistory {
     }
 
     /// Like [`Self::writes_since`], for the events from the event time `first_us` on that have left a dead cell: soft deletes,
-    /// puts that have expired at `now_us`, and the hard deletes since a stamp.
+    /// puts that have expired at `now_us`, and hard deletes.
     ///
     /// # Errors
     /// If the query cannot be planned.
-    pub fn endings(
-        self,
-        first_us: i64,
-        now_us: i64,
-        hard_deletes_since: WriteStamp,
-    ) -> BoxFuture<'static, Result<Batches, Error>> {
+    pub fn endings(self, first_us: i64, now_us: i64) -> BoxFuture<'static, Result<Batches, Error>> {
         let time = |micros| lit(ScalarValue::TimestampMicrosecond(Some(micros), Some("UTC".into())));
         let is_expired = is_any_of(&[Operation::Put, Operation::RestorePut]).and(ident(EXPIRES_AT).lt_eq(time(now_us)));
-        let is_reset =
-            is_any_of(&[Operation::Reset]).and(ident(WRITE_STAMP).gt_eq(lit(hard_deletes_since.0.cast_signed())));
-        let is_ending = is_any_of(&[Operation::Delete, Operation::RestoreDelete]).or(is_expired).or(is_reset);
+        let is_ending = is_any_of(&[Operation::Delete, Operation::RestoreDelete, Operation::Reset]).or(is_expired);
         self.online_versions(ident(EVENT_TIME).gt_eq(time(first_us)), is_ending)
     }
 
@@ -129,22 +138,11 @@ impl TableHistory {
     fn online_versions(self, scope: Expr, is_wanted: Expr) -> BoxFuture<'static, Result<Batches, Error>> {
         Box::pin(async move {
             let identifier = self.group.record_identifier_feature().name.as_str();
-            let is_needed = ident(IS_ONLINE).and(is_wanted).or(ident(REVERTED_STAMP).is_not_null());
+            let sets_all = ident(FEATURES).is_null().or(ident(FEATURES).like(lit("%*")));
+            let is_needed = ident(IS_ONLINE).and(is_wanted).and(sets_all).or(ident(REVERTED_STAMP).is_not_null());
             let columns = [identifier, EVENT_TIME, EVENT_NANOS, WRITE_STAMP, REVERTED_STAMP].map(ident);
             let (state, rows) = self.rows.filter(scope.and(is_needed))?.select(columns)?.into_parts();
             execute(DataFrame::new(state, without_reverts(rows, &self.group, lit(true))?)).await
-        })
-    }
-
-    /// The record identifier and the stamp of each event with a stamp in this range.
-    ///
-    /// # Errors
-    /// If the query cannot be planned.
-    pub fn stamps_within(self, stamps: RangeInclusive<WriteStamp>) -> BoxFuture<'static, Result<Batches, Error>> {
-        Box::pin(async move {
-            let [first, last] = [stamps.start(), stamps.end()].map(|stamp| lit(stamp.0.cast_signed()));
-            let columns = [self.group.record_identifier_feature().name.as_str(), WRITE_STAMP].map(ident);
-            execute(self.rows.filter(ident(WRITE_STAMP).between(first, last))?.select(columns)?).await
         })
     }
 }

@@ -1,4 +1,5 @@
-//! The tables `events(group)` and `latest(group)`: each event with its last write, or each record with its newest event.
+//! The tables `events(group)` and `latest(group)`: each event with its last write and its patches, or each record with its
+//! newest values.
 //!
 //! A scan takes a lower bound of the event time from the query. That is right for both tables, because an older row never
 //! replaces a newer row. Any other condition applies only after the winning rows are chosen.
@@ -20,13 +21,16 @@ use datafusion::logical_expr::{
 use datafusion::physical_plan::ExecutionPlan;
 use futures::future::BoxFuture;
 use granary_offline_store::{
-    EVENT_NANOS, EVENT_TIME, EXPIRES_AT, IS_DELETED, OPERATION, Operation, RemovedHistory, WRITE_STAMP,
+    EVENT_NANOS, EVENT_TIME, EXPIRES_AT, FEATURES, IS_DELETED, OPERATION, Operation, RemovedHistory, WRITE_STAMP,
 };
 use granary_sql::plans::computed_column::derive;
 use granary_types::schedule::PERIOD_END;
 use granary_types::{FeatureGroup, FeatureOrdinal, FeatureType};
 use tokio::sync::Mutex;
 
+use super::patches::PatchedTable;
+use super::patches::fold::{Fold, folded};
+use super::patches::records::Records;
 use super::rewritten_events::{RewrittenEvents, is_among};
 use crate::type_erased::scan_by_plan_scan;
 
@@ -41,6 +45,8 @@ pub(crate) struct EventSource {
     pub(crate) group: Arc<FeatureGroup>,
     /// Without reverted events.
     rows: Arc<dyn TableProvider>,
+    /// The same, if they have patches.
+    pub(super) patched: Option<PatchedTable>,
     /// Imported rows of one event can have the same write stamp.
     pub(super) has_imports: bool,
     pub(crate) removed: Option<RemovedHistory>,
@@ -69,14 +75,15 @@ pub(crate) struct EventTable {
 
 impl EventSource {
     pub(crate) fn new(group: Arc<FeatureGroup>, rows: Arc<dyn TableProvider>) -> Self {
-        Self { group, rows, has_imports: false, removed: None, rewritten: Mutex::default() }
+        Self { group, rows, patched: None, has_imports: false, removed: None, rewritten: Mutex::default() }
     }
 
-    /// The rows of a period, with the markers of expiries.
-    fn rows_in(&self, period: &Range<i64>) -> Result<LogicalPlanBuilder> {
-        let from = (period.start > i64::MIN).then(|| ident(EVENT_TIME).gt_eq(time(period.start)));
-        let is_in = from.into_iter().fold(ident(EVENT_TIME).lt(time(period.end)), Expr::and);
-        LogicalPlanBuilder::scan("events", provider_as_source(Arc::clone(&self.rows)), None)?.filter(is_in)
+    /// The events of a period, with the patches before `until_us` as later writes of them, and the markers of expiries.
+    fn events_in(&self, period: &Range<i64>, until_us: i64) -> Result<LogicalPlanBuilder> {
+        match &self.patched {
+            Some(patched) => rows_in(Arc::new(patched.corrections(period.start, until_us, false)), period),
+            None => rows_in(Arc::clone(&self.rows), period),
+        }
     }
 
     /// The last write among the rows with equal `keys`, with at least these `columns`.
@@ -171,30 +178,41 @@ impl EventTable {
             let indexes = projection.cloned().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
             let columns: Vec<_> = indexes.into_iter().map(|index| self.schema.field(index).name().as_str()).collect();
             let plan = match self.reading {
-                Reading::Latest => self.latest(&self.period_of(filters), &columns)?,
+                Reading::Latest => self.latest(state, &self.period_of(filters), &columns).await?,
                 _ => self.events(state, self.period_of(filters), &columns).await?,
             };
             state.create_physical_plan(&plan).await
         })
     }
 
-    fn latest(&self, period: &Range<i64>, columns: &[&str]) -> Result<LogicalPlan> {
-        let (source, end) = (&self.source, time(period.end));
-        let newest =
-            source.winners(source.rows_in(period)?, &[&source.group.record_identifier_feature().name], columns)?;
+    /// The newest row decides about a record, unless the record has a patch or a hard delete.
+    async fn latest(&self, state: &dyn Session, period: &Range<i64>, columns: &[&str]) -> Result<LogicalPlan> {
+        let (source, end, identifier) = (&self.source, time(period.end), self.source.group.record_identifier_feature());
+        let rows = rows_in(Arc::clone(&source.rows), period)?;
+        let is_reset = ident(OPERATION).eq(lit(Operation::Reset.as_str()));
+        let needs_fold = source.patched.iter().fold(is_reset, |it, _| it.or(ident(FEATURES).is_not_null()));
+        let records = Records::find(state, rows.clone().filter(needs_fold)?, identifier).await?;
+        let newest = source.winners(rows.filter(not(records.contain(identifier)))?, &[&identifier.name], columns)?;
         let has_expired =
             ident(EXPIRES_AT).lt(end.clone()).or(ident(EXPIRES_AT).eq(end).and(ident(EVENT_NANOS).eq(lit(0))));
-        self.existing(newest.filter(has_expired.is_not_true())?, columns)
+        let others = self.existing(newest.filter(has_expired.is_not_true())?, columns)?;
+        if records.is_empty() {
+            return Ok(others);
+        }
+        let events = rows_in(Arc::clone(&source.rows), &(i64::MIN..period.end))?.filter(records.contain(identifier))?;
+        let with_time: Vec<_> = columns.iter().copied().filter(|it| *it != EVENT_TIME).chain([EVENT_TIME]).collect();
+        let newest = folded(state, events, &source.group, Fold::Latest { end_us: period.end }, &with_time).await?;
+        newest.filter(is_in(period))?.project(columns.iter().copied().map(ident))?.union(others)?.build()
     }
 
     async fn events(&self, state: &dyn Session, period: Range<i64>, columns: &[&str]) -> Result<LogicalPlan> {
         let (source, identifier) = (&self.source, self.source.group.record_identifier_feature().name.as_str());
         let keys = || [identifier, EVENT_TIME].map(ident);
-        let plan_keys = |part: &Range<i64>| source.rows_in(part)?.project(keys())?.build();
+        let plan_keys = |part: &Range<i64>| source.events_in(part, i64::MAX)?.project(keys())?.build();
         let rewritten = source.rewritten.lock().await.search(state, period.clone(), &plan_keys).await?;
         let sorted =
             |rows| self.existing(source.winners(rows, &[identifier, EVENT_TIME, EVENT_NANOS], columns)?, columns);
-        let rows = source.rows_in(&period)?;
+        let rows = source.events_in(&period, period.end)?;
         match rewritten {
             None => sorted(rows),
             Some(found) if found.is_empty() => self.existing(rows, columns),
@@ -235,6 +253,15 @@ impl TableProvider for EventTable {
     }
 
     scan_by_plan_scan!();
+}
+
+fn rows_in(table: Arc<dyn TableProvider>, period: &Range<i64>) -> Result<LogicalPlanBuilder> {
+    LogicalPlanBuilder::scan("events", provider_as_source(table), None)?.filter(is_in(period))
+}
+
+fn is_in(period: &Range<i64>) -> Expr {
+    let from = (period.start > i64::MIN).then(|| ident(EVENT_TIME).gt_eq(time(period.start)));
+    from.into_iter().fold(ident(EVENT_TIME).lt(time(period.end)), Expr::and)
 }
 
 fn time(micros: i64) -> Expr {

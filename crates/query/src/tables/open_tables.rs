@@ -14,7 +14,7 @@ use datafusion::logical_expr::LogicalPlan;
 use futures::future::BoxFuture;
 use granary_auth::{Action, HiddenFeatures, Resource};
 use granary_catalog::CatalogView;
-use granary_offline_store::{AsOf, OfflineTable, TableVersion, Warehouse, arrow_schema};
+use granary_offline_store::{AsOf, Markers, OfflineTable, TableVersion, Warehouse, arrow_schema};
 use granary_statistics::{StatisticsStore, update_statistics};
 use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId, FeatureGroupStatus, with_causes};
 use parking_lot::Mutex;
@@ -24,6 +24,7 @@ use super::event_table::{EventSource, EventTable, Reading};
 use super::file_columns::{FileMetadata, may_use_file_columns};
 use super::history_uses::HistoryUses;
 use super::imported_rows::{self, Imports};
+use super::patches::{PatchedTable, has_patches};
 use super::permitted_columns::PermittedColumns;
 use super::statistics::StatisticsTable;
 use super::table_name::{Content, TableName};
@@ -291,7 +292,11 @@ impl QueryTables {
         }
         Box::pin(async move {
             match (content, as_of) {
-                (Content::Rows, _) => Ok(self.open_valid_rows(group, as_of).await?.provider),
+                (Content::Rows, _) => {
+                    let (Scannable { provider, table }, markers) = self.open_with_markers(group, as_of).await?;
+                    let Some(table) = table else { return Ok(provider) };
+                    Ok(valid_rows::provider(provider, group, &markers, table.overdue_until_us()?)?)
+                }
                 (Content::Events | Content::Latest, _) => {
                     let (events, now_us) =
                         (self.open_events(group, as_of).await?, self.tables.warehouse.runtime().now_micros());
@@ -309,17 +314,18 @@ impl QueryTables {
         })
     }
 
-    async fn open_valid_rows(&self, group: &Arc<FeatureGroup>, as_of: Option<AsOf>) -> Result<Scannable, Error> {
+    async fn open_with_markers(
+        &self,
+        group: &Arc<FeatureGroup>,
+        as_of: Option<AsOf>,
+    ) -> Result<(Scannable, Vec<Markers>), Error> {
         let all = self.open_scannable(group, as_of).await?;
-        let Some(table) = &all.table else { return Ok(all) };
+        let Some(table) = &all.table else { return Ok((all, Vec::new())) };
         let markers = table.markers().await?;
         if markers.iter().any(|markers| markers.has_unordered) {
             return Err(naming(group, granary_offline_store::Error::RowsUnordered));
         }
-        Ok(Scannable {
-            provider: valid_rows::provider(all.provider, group, &markers, table.overdue_until_us()?)?,
-            ..all
-        })
+        Ok((all, markers))
     }
 
     /// Opens a group for [`EventTable`]s.
@@ -332,8 +338,12 @@ impl QueryTables {
         as_of: Option<AsOf>,
     ) -> BoxFuture<'a, Result<Arc<EventSource>, Error>> {
         Box::pin(async move {
-            let Scannable { provider, table } = self.open_valid_rows(group, as_of).await?;
-            let mut source = EventSource::new(Arc::clone(group), provider);
+            let (Scannable { provider, table }, markers) = self.open_with_markers(group, as_of).await?;
+            let overdue_until_us = table.as_ref().map(OfflineTable::overdue_until_us).transpose()?.flatten();
+            let rows = valid_rows::events(provider, group, &markers, overdue_until_us)?;
+            let mut source = EventSource::new(Arc::clone(group), Arc::clone(&rows));
+            source.patched =
+                has_patches(&*rows, &markers).then(|| PatchedTable::new(Arc::clone(group), Arc::clone(&rows), rows));
             if let Some(table) = table {
                 source.has_imports = !Imports::of(&table).await?.is_empty();
                 source.removed = table.removed_history()?;

@@ -1,13 +1,14 @@
 //! The view through which SQL reads a table with markers: it leaves out the rows that no longer count.
 //!
 //! * A reverted event counts as never written, so the view has neither the event nor its marker, nor the marker of a restore.
+//! * A patch has the values that its record has at that time ([`super::patches`]).
 //! * The marker of an expiry counts only if the record's newest event until then is a put that expires at that moment. An
 //!   event that arrived later may have kept the record alive, and a query for the latest row would then miss a record that is
 //!   served. The put may also have been reverted, or removed by the retention.
 //! * A late event that is older than events which the retention has removed would seem to be its record's latest. It is
 //!   left out, also if the retention was lifted, until the user states that the removed events were loaded again.
 //!
-//! The first two steps sort, and do not join, because only a sort can spill. They sort only rows that may be affected.
+//! The first three steps sort, and do not join, because only a sort can spill. They sort only rows that may be affected.
 //! `"<name>$raw"` has all rows, and point-in-time joins and jobs read those.
 
 use std::sync::Arc;
@@ -31,6 +32,8 @@ use granary_offline_store::{
 };
 use granary_types::{FeatureGroup, WriteStamp};
 
+use super::patches::{PatchedTable, has_patches};
+
 /// The most ranges of reverted stamps in a filter. More are joined, and the rows between them are sorted needlessly.
 const RANGES_MAX: usize = 16;
 /// The columns with the results of window functions. No feature may have these names.
@@ -41,11 +44,29 @@ const PREVIOUS: &str = "granary_previous";
 /// [`granary_offline_store::OfflineTable::overdue_until_us`].
 pub(crate) fn provider(
     table: Arc<dyn TableProvider>,
+    group: &Arc<FeatureGroup>,
+    markers: &[Markers],
+    overdue_until_us: Option<i64>,
+) -> Result<Arc<dyn TableProvider>> {
+    let mut table = events(table, group, markers, overdue_until_us)?;
+    if has_patches(&*table, markers) {
+        table = Arc::new(PatchedTable::new(Arc::clone(group), Arc::clone(&table), table));
+    }
+    if !markers.iter().any(|markers| markers.has_expiries) {
+        return Ok(table);
+    }
+    let rows = LogicalPlanBuilder::scan("events", provider_as_source(table), None)?.build()?;
+    Ok(Arc::new(ViewTable::new(without_outdated_expiries(rows, group)?, None)))
+}
+
+/// Like [`provider`], but patches and the markers of expiries stay as they are stored.
+pub(crate) fn events(
+    table: Arc<dyn TableProvider>,
     group: &FeatureGroup,
     markers: &[Markers],
     overdue_until_us: Option<i64>,
 ) -> Result<Arc<dyn TableProvider>> {
-    if markers.is_empty() && overdue_until_us.is_none() {
+    if overdue_until_us.is_none() && !markers.iter().any(|it| it.has_restores || it.reverted_stamps.is_some()) {
         return Ok(table);
     }
     let mut rows = LogicalPlanBuilder::scan("raw", provider_as_source(table), None)?.build()?;
@@ -62,9 +83,6 @@ pub(crate) fn provider(
     };
     if let Some(may_be_reverted) = ranges.into_iter().map(is_in).reduce(Expr::or) {
         rows = without_reverts(rows, group, may_be_reverted)?;
-    }
-    if markers.iter().any(|markers| markers.has_expiries) {
-        rows = without_outdated_expiries(rows, group)?;
     }
     Ok(Arc::new(ViewTable::new(rows, None)))
 }

@@ -175,6 +175,7 @@ impl Fixture {
                 event_time: record.event_time,
                 operation: event.operation,
                 merged_stamp: None,
+                named: None,
                 is_online: true,
                 effective_stamp: None,
                 write_id: WriteId(u128::from(self.sequence)),

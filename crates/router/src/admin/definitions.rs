@@ -108,7 +108,7 @@ impl Router {
     async fn plan(&self, files: Vec<v1::DefinitionFile>, scope: Scope) -> Result<(Arc<CatalogView>, Plan), Error> {
         let bytes = files.iter().map(|file| file.sql.len()).sum();
         let (catalog, plan) = self.with_engine(bytes, move |engine, store| engine.plan(store, &files, scope)).await?;
-        reserved_tags::check_all(&plan.commands, self.context.runtime.now_micros())?;
+        reserved_tags::check_all(&plan.commands)?;
         Ok((catalog, plan))
     }
 

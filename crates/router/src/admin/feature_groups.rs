@@ -232,7 +232,7 @@ impl Router {
 
     /// Sends a command to the meta group, by way of any node.
     pub(crate) async fn propose(&self, command: Command, deadline: Deadline) -> Result<MetaResponse, Error> {
-        reserved_tags::check(&command, self.context.runtime.now_micros())?;
+        reserved_tags::check(&command)?;
         self.context.replicas.check_reach()?;
         let request = ProposeRequest { command: Some(MetaCommand { command: Some(command) }) };
         let (runtime, settings) = (&self.context.runtime, &self.context.settings);

@@ -12,7 +12,7 @@ use granary_proto::internal::{CreateGroup, UpdateFeature, UpdateGroup, UpdateTag
 use granary_proto::v1::UpdateTagsRequest;
 use granary_proto::v1::update_feature_group_request::Change;
 use granary_types::expectation::{EXPECTATION_COUNT_MAX, Rule};
-use granary_types::feature_group::{PUSH_SOURCE_TAG, TRUST_ONLINE_TAG};
+use granary_types::feature_group::PUSH_SOURCE_TAG;
 use granary_types::{Error, Expectations, FeatureGroup};
 
 /// Checks a command in addition to its own action. A group that the catalog lacks has no values to protect.
@@ -116,8 +116,5 @@ fn check_tags(caller: &Caller, group: &Arc<FeatureGroup>, request: &UpdateTagsRe
     let mut changed = FeatureGroup::clone(group);
     changed.tags.retain(|key, _| !request.remove.contains(key));
     changed.tags.extend(request.set.clone());
-    if changed.tags.get(TRUST_ONLINE_TAG) != group.tags.get(TRUST_ONLINE_TAG) {
-        protected.check_unprotected(protected.ordinals(), "this tag lets puts replace its values in the history")?;
-    }
     protected.check_stay_protected(&caller.protected_features(&Arc::new(changed))?)
 }

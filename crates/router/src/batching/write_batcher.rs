@@ -163,7 +163,8 @@ async fn send_writes(context: Arc<Context>, shard: ShardId, class: WriteClass, m
     context.metrics.batch_writes.observe(writes.len() as f64);
     let is_best_effort = class == WriteClass::ServingLog;
     let is_bulk = class == WriteClass::Bulk || is_best_effort;
-    let request = ShardWriteRequest { shard: shard.0, writes, is_bulk, is_best_effort };
+    let mut request = ShardWriteRequest { shard: shard.0, writes, writes_v12: Vec::new(), is_bulk, is_best_effort };
+    granary_proto::v12::unwrap_request(&mut request);
     match write_to_shard(&context, request, deadline).await {
         Ok(ShardResponse { response: written, may_have_run_before }) => {
             let (index, mut outcomes) = (written.raft_index, written.outcomes.into_iter());
@@ -183,7 +184,7 @@ async fn write_to_shard(
     deadline: Deadline,
 ) -> Result<ShardResponse<ShardWritten>, ShardCallError> {
     let response = context.replicas.call(ShardId(request.shard), ReplicaPolicy::Leader, deadline, |channel| {
-        let (request, sent) = (&request, request.writes.len());
+        let (request, sent) = (&request, request.writes.len() + request.writes_v12.len());
         let invalid = |message| Err(ReplicaCallError::Lost(Error::new(ErrorKind::Internal, message)));
         async move {
             match channel.call_method(&methods::WRITE, request).await?.result {

@@ -2,6 +2,7 @@
 
 mod expressions;
 mod logged_answer;
+mod served_row;
 mod view_columns;
 
 use std::sync::Arc;
@@ -10,18 +11,17 @@ use std::time::Duration;
 use bytes::Bytes;
 use granary_auth::{Action, HiddenFeatures};
 use granary_proto::internal::RowResult;
-use granary_proto::internal::row_result::Status;
 use granary_proto::signature::{self, Output, Selected};
 use granary_proto::v1::FeatureOutput;
 use granary_row::RowView;
 use granary_row::columns::{Column, ColumnBuilder};
-use granary_types::ttl::is_fresh;
 use granary_types::{Error, ErrorKind, EventTime, FeatureGroup, FeatureOrdinal};
 use tokio::sync::OwnedSemaphorePermit;
 
+pub use self::served_row::EntityStatus;
+use self::served_row::{ReadTime, served_row};
 use crate::load_shedding::LoadGuard;
 use crate::read::computed::ServiceRead;
-use crate::read::record::expiry_of;
 use crate::read::response_size::ResponseSize;
 use crate::read::tensor::{Tensor, TensorBuilder, TensorSelection, TensorType};
 use crate::read::views::{CutOff, ViewReader};
@@ -45,7 +45,7 @@ pub struct FeaturesCommand {
     pub service: Option<ServedVersion>,
     /// The expressions of the feature service whose selections are read.
     pub computed: Option<ServiceRead>,
-    /// The cut-off of views and the value of `request.time`, in place of the router's clock.
+    /// The time of the read, in place of the router's clock. An entity fails if its stored record has changed since.
     pub at: Option<EventTime>,
 }
 
@@ -55,7 +55,7 @@ struct ReadOptions {
     consistency: Consistency,
     timeout: Option<Duration>,
     tensor: Option<TensorType>,
-    at: Option<CutOff>,
+    at: Option<EventTime>,
     /// The size of the request inputs, when each entity has its copy.
     input_bytes: usize,
     service: Option<ServedVersion>,
@@ -78,19 +78,6 @@ pub struct Selection {
     pub role: String,
     /// The position, alias and default of each feature; may be empty.
     pub outputs: Vec<FeatureOutput>,
-}
-
-/// The result of reading an entity.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum EntityStatus {
-    /// The entity has a record.
-    Found,
-    /// The entity has no record, or a deleted one.
-    NotFound,
-    /// The record has expired, or is older than the look-back.
-    Expired,
-    /// The entity could not be read.
-    Failed,
 }
 
 /// The response to a read of features.
@@ -174,7 +161,7 @@ impl Router {
         }
         let lists = selections.iter().map(|selection| selection.keys);
         let selected: Vec<_> = selected.iter().zip(lists).collect();
-        let at = at.map(CutOff::at).transpose()?;
+        at.map(CutOff::at).transpose()?;
         let options = ReadOptions { consistency, timeout, tensor, at, service, ..ReadOptions::default() };
         self.read_and_compute(&keys, &selected, options, computed).await
     }
@@ -235,7 +222,8 @@ impl Router {
         batch.run_metered(self, timeout).await?;
         batch.count_uses(self, service.as_ref());
         let (now_nanos, session) = (self.context.runtime.now_nanos(), std::mem::take(&mut batch.session));
-        let cut_off = at.unwrap_or(CutOff::now(now_nanos));
+        let time = at.map_or(ReadTime::Now(now_nanos), ReadTime::At);
+        let cut_off = at.map_or(Ok(CutOff::now(now_nanos)), CutOff::at)?;
         let (mut results, mut selections) = (batch.results(), Vec::with_capacity(selected.len()));
         for (index, (selection, list)) in selected.iter().enumerate() {
             let count = keys[*list].len();
@@ -252,7 +240,7 @@ impl Router {
             } else {
                 let mut builder =
                     FeatureColumnsBuilder::new(index, selection, tensor.is_none() || keeps_columns, count);
-                results.for_each(|(_, entity, _, result)| builder.add(entity, result, now_nanos, tensor.as_mut()));
+                results.for_each(|(_, entity, _, result)| builder.add(entity, result, time, tensor.as_mut()));
                 selections.push(builder.into_columns());
             }
         }
@@ -468,8 +456,8 @@ impl<'a> FeatureColumnsBuilder<'a> {
     }
 
     /// Adds the next entity. Its values are added to `tensor` and to the columns, as far as they exist.
-    fn add(&mut self, entity: usize, result: KeyResult, now_nanos: u64, tensor: Option<&mut TensorBuilder>) {
-        let added = result.and_then(|found| self.add_row(entity, &found, now_nanos, tensor));
+    fn add(&mut self, entity: usize, result: KeyResult, time: ReadTime, tensor: Option<&mut TensorBuilder>) {
+        let added = result.and_then(|found| self.add_row(entity, &found, time, tensor));
         let (status, event_time) = added.unwrap_or_else(|error| {
             self.failures.push((entity, error));
             (EntityStatus::Failed, None)
@@ -479,21 +467,20 @@ impl<'a> FeatureColumnsBuilder<'a> {
         self.columns.end_entity();
     }
 
-    /// Adds the values of a record if it exists and has not expired at `now_nanos` (since the Unix epoch), and the defaults
-    /// of all other values.
+    /// Adds the values of a record if it exists and has not expired, and the defaults of all other values.
     fn add_row(
         &mut self,
         entity: usize,
         found: &RowResult,
-        now_nanos: u64,
+        time: ReadTime,
         tensor: Option<&mut TensorBuilder>,
     ) -> Result<(EntityStatus, Option<EventTime>), Error> {
-        let (status, event_time, row) = served_row(found, self.selection.look_back_seconds, now_nanos)?;
+        let (status, event_time, served) = served_row(found, self.selection.look_back_seconds, time)?;
         let merged;
-        let row = match (&self.selection.defaults, row) {
+        let row = match (&self.selection.defaults, served.as_deref().map(RowView::open).transpose()?) {
             (Some(defaults), None) => Some(RowView::open(&defaults.row)?),
             (Some(defaults), Some(row)) if defaults.features.iter().any(|it| row.value(*it).is_none()) => {
-                merged = granary_row::merge(&defaults.row, &found.row)?;
+                merged = granary_row::merge(&defaults.row, served.as_deref().unwrap_or_default())?;
                 Some(RowView::open(&merged)?)
             }
             (_, row) => row,
@@ -512,19 +499,4 @@ impl<'a> FeatureColumnsBuilder<'a> {
         let (group, outputs) = (Arc::clone(&selection.projection.group), Arc::clone(&selection.outputs));
         FeatureColumns { group, statuses, event_times, columns: columns.into_columns(), outputs, failures }
     }
-}
-
-/// The status and the event time of a record, and its row if that is served at `now_nanos`.
-fn served_row(
-    found: &RowResult,
-    look_back_seconds: Option<u64>,
-    now_nanos: u64,
-) -> Result<(EntityStatus, Option<EventTime>, Option<RowView<'_>>), Error> {
-    if found.status() != Status::Found && !found.expired {
-        return Ok((EntityStatus::NotFound, None, None));
-    }
-    let event_time = EventTime::from_parts(found.event_seconds, found.event_nanos)?;
-    let row = (!found.expired).then(|| RowView::open(&found.row)).transpose()?;
-    let row = row.filter(|row| is_fresh(event_time, expiry_of(row, event_time), look_back_seconds, now_nanos.into()));
-    Ok((if row.is_some() { EntityStatus::Found } else { EntityStatus::Expired }, Some(event_time), row))
 }

@@ -3,11 +3,9 @@
 use std::sync::Arc;
 
 use granary_auth::{Action, Resource};
-use granary_proto::internal::{Projection, RowResult, row_result};
-use granary_row::RowView;
-use granary_types::{Error, EventTime, FeatureGroup, Version, WriteStamp};
+use granary_proto::internal::{Projection, RowResult};
+use granary_types::{Error, EventTime, FeatureGroup, Patch, Version, WriteStamp};
 
-use crate::read::record::expiry_of;
 use crate::read::{BatchRead, GroupProjection, RequestedKey};
 use crate::{Consistency, Router};
 
@@ -16,13 +14,13 @@ use crate::{Consistency, Router};
 pub struct OnlineState {
     /// The version of the put or soft delete that the record has, even if it has expired.
     pub version: Option<Version>,
-    /// Whether reads return the record: it is neither deleted nor has expired.
-    pub is_served: bool,
+    /// The patches that are newer than that version, even if they have expired.
+    pub patches: Vec<Patch>,
     /// The last hard delete that the record remembers.
     pub hard_delete: Option<Version>,
     /// The hard deletes before the last one, which still count because they have newer event times.
     pub earlier_deletes: Vec<Version>,
-    /// The stamp of the hard delete with the newest event time, which outranks the older rows of merges.
+    /// The stamp of the hard delete with the newest event time, which outranks the older rows of loads.
     pub newest_delete_stamp: Option<WriteStamp>,
     /// When a revert has last changed the record, unless there was a hard delete since.
     pub reverted_at: Option<WriteStamp>,
@@ -36,7 +34,7 @@ impl OnlineState {
         self.earlier_deletes.iter().copied().chain(self.hard_delete)
     }
 
-    fn of(read: &RowResult, now_us: i64) -> Result<Self, Error> {
+    fn of(read: &RowResult) -> Result<Self, Error> {
         let event_time = EventTime::from_parts(read.event_seconds, read.event_nanos)?;
         let stamp = WriteStamp(read.origin.unwrap_or(read.stamp));
         let reset = WriteStamp(read.reset);
@@ -45,16 +43,14 @@ impl OnlineState {
             let event_time = EventTime::from_parts(delete.event_seconds, delete.event_nanos)?;
             deletes.push(Version { event_time, stamp: WriteStamp(delete.stamp) });
         }
-        let is_served = read.status() == row_result::Status::Found
-            && expiry_of(&RowView::open(&read.row)?, event_time).is_none_or(|expiry| expiry.micros() >= now_us);
         Ok(Self {
             version: (read.stamp > 0).then_some(Version { event_time, stamp }),
-            is_served,
+            patches: read.events()?.1,
             hard_delete: deletes.pop(),
             earlier_deletes: deletes,
             newest_delete_stamp: read.hard_deletes.first().map(|delete| WriteStamp(delete.stamp)),
             reverted_at: read.reverted.then_some(reset),
-            changed_at: WriteStamp(read.stamp.max(read.reset)),
+            changed_at: WriteStamp(read.stamp.max(read.reset).max(read.patched_at)),
         })
     }
 }
@@ -78,7 +74,6 @@ impl Router {
             batch.add(0, index, key);
         }
         batch.run(self, None).await?;
-        let now_us = self.context.runtime.now_micros();
-        batch.results().map(|(.., read)| OnlineState::of(&read?, now_us)).collect()
+        batch.results().map(|(.., read)| OnlineState::of(&read?)).collect()
     }
 }

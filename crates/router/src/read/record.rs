@@ -4,8 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use granary_proto::internal::RowResult;
-use granary_row::{RowView, ValueRef};
-use granary_types::ttl::{expires_at, is_fresh};
+use granary_row::{PatchedRow, RowView, ValueRef};
 use granary_types::{Error, EventTime, FeatureGroup, FeatureOrdinal};
 
 /// A record that exists and has not expired.
@@ -13,9 +12,9 @@ use granary_types::{Error, EventTime, FeatureGroup, FeatureOrdinal};
 pub struct OnlineRecord {
     /// The feature group, which has the names of the features.
     pub group: Arc<FeatureGroup>,
-    /// The event time of the record.
+    /// The event time of the record's newest event.
     pub event_time: EventTime,
-    /// When the record expires, if it has a time to live.
+    /// When the last of its values expires, if they all do.
     pub expires_at: Option<EventTime>,
     /// The row, which was validated when the record was created.
     row: Bytes,
@@ -50,16 +49,17 @@ impl OnlineRecord {
 
     /// Decodes a row that was found; `None` if the record has expired at `now_nanos` (since the Unix epoch).
     pub(crate) fn open(group: &Arc<FeatureGroup>, found: RowResult, now_nanos: u64) -> Result<Option<Self>, Error> {
-        let event_time = EventTime::from_parts(found.event_seconds, found.event_nanos)?;
-        let expires_at = expiry_of(&RowView::open(&found.row)?, event_time);
-        if !is_fresh(event_time, expires_at, None, now_nanos.into()) {
+        let (put_time, patches) = found.events()?;
+        let values = PatchedRow { put_time, patches: &patches, row: &found.row };
+        let Some(row) = values.served(None, now_nanos.into(), |it| group.is_key_or_event_time(it))? else {
             return Ok(None);
-        }
-        Ok(Some(Self { group: Arc::clone(group), event_time, expires_at, row: found.row }))
+        };
+        RowView::open(&row)?;
+        Ok(Some(Self {
+            group: Arc::clone(group),
+            event_time: values.event_time(),
+            expires_at: values.expires_at(),
+            row,
+        }))
     }
-}
-
-/// When a record expires, if it has a time to live.
-pub(crate) fn expiry_of(row: &RowView<'_>, event_time: EventTime) -> Option<EventTime> {
-    row.ttl_seconds().map(|seconds| expires_at(event_time, seconds))
 }

@@ -109,7 +109,6 @@ impl Router {
         let timer = self.time_request("put_record", Some(deadline.0.saturating_duration_since(began)));
         let (mut by_shard, mut results) = (BatchByShard::default(), vec![None; puts.len()]);
         let (has_many, mut row_bytes) = (puts.len() >= BULK_PUTS_MIN, 0);
-        let mut small_class = WriteClass::Plain;
         let _load = match self.admit_caller(Rate::Writes, Load { records: puts.len(), is_bulk: has_many }, began) {
             Ok(load) => load,
             Err(error) => {
@@ -124,9 +123,6 @@ impl Router {
             match validated.and_then(|put| self.meter_batched(&mut groups, &put.1, began).map(|()| put)) {
                 Ok((permit, write)) => {
                     row_bytes += write.row.len();
-                    if write.kept.is_some() {
-                        small_class = WriteClass::Updates;
-                    }
                     let mut message = write_to_wire(&write);
                     let shard = self.route(write.slot, &mut message);
                     let put = BatchedPut { index, slot: write.slot, message, permit };
@@ -140,7 +136,7 @@ impl Router {
             }
         }
         drop(validate);
-        let class = if has_many || row_bytes >= BULK_BYTES_MIN { WriteClass::Bulk } else { small_class };
+        let class = if has_many || row_bytes >= BULK_BYTES_MIN { WriteClass::Bulk } else { WriteClass::Plain };
         let sent = join_all(by_shard.into_batches().map(|batch| self.send_batch(batch, class, deadline))).await;
         for (index, result) in sent.into_iter().flatten() {
             results[index] = Some(result);
@@ -180,8 +176,7 @@ impl Router {
                 Ok(written) => ended.push((index, Ok(written))),
                 Err(failed) => retries.push(async move {
                     let _permit = permit;
-                    let class = if message.kept_features.is_empty() { WriteClass::Plain } else { WriteClass::Updates };
-                    (index, self.retry(class, slot, message, deadline, failed).await)
+                    (index, self.retry(WriteClass::Plain, slot, message, deadline, failed).await)
                 }),
             }
         }

@@ -4,8 +4,8 @@ use bytes::Bytes;
 use granary_row::ValueRef;
 use granary_types::record::{self, RawValue};
 use granary_types::{
-    Error, EventTime, Feature, FeatureGroup, FeatureOrdinal, FeatureType, FeatureValue, NumberText, RecordIdentifier,
-    Ttl, WriteKind,
+    Error, EventTime, Feature, FeatureGroup, FeatureOrdinal, FeatureType, FeatureValue, NamedFeatures, NumberText,
+    RecordIdentifier, Ttl, WriteKind,
 };
 
 /// The part of a write in which puts, deletes and updates differ.
@@ -14,6 +14,7 @@ pub(crate) struct EncodedRecord {
     pub(crate) identifier: RecordIdentifier,
     pub(crate) event_time: EventTime,
     pub(crate) row: Bytes,
+    pub(crate) named: Option<Box<NamedFeatures>>,
 }
 
 /// A value of its feature's type, which borrows its text. It is small, because it is moved several times.
@@ -99,6 +100,6 @@ impl EncodedRecord {
         }
         let (identifier, event_time) = record::identifier_and_event_time(group, &values, text_of)?;
         let row = granary_row::encode_values(group.schema.version, ttl, &values);
-        Ok(Self { kind: WriteKind::Put, identifier, event_time, row })
+        Ok(Self { kind: WriteKind::Put, identifier, event_time, row, named: None })
     }
 }

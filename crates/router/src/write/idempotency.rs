@@ -13,12 +13,6 @@ pub(super) fn of(write: &Write, group: &FeatureGroup, principal: &str) -> Idempo
     Idempotency { key: key(write, principal), content_hash: content_hash(write, group) }
 }
 
-/// Adds the features that an update sets to null, which its row does not show.
-pub(super) fn with_nulls(of_row: Idempotency, nulls: &[FeatureOrdinal]) -> Idempotency {
-    let add = |hash, ordinal: &FeatureOrdinal| xxh3_64_with_seed(&ordinal.0.to_be_bytes(), hash);
-    Idempotency { content_hash: nulls.iter().fold(of_row.content_hash, add), ..of_row }
-}
-
 /// The hash is cryptographic, so that nobody can choose an id that gives the key of another principal's write.
 fn key(write: &Write, principal: &str) -> u128 {
     let mut hash = Context::new(&SHA256);
@@ -36,7 +30,7 @@ fn content_hash(write: &Write, group: &FeatureGroup) -> u64 {
         WriteKind::Put => 0,
         WriteKind::SoftDelete => 1,
         WriteKind::HardDelete => 2,
-        WriteKind::Update { .. } => 3,
+        WriteKind::Update | WriteKind::Patch(_) => 3,
         WriteKind::Expiry { .. } => 4,
     };
     let ttl_seconds = RowView::open(&write.row).ok().and_then(|row| row.ttl_seconds());
@@ -44,5 +38,8 @@ fn content_hash(write: &Write, group: &FeatureGroup) -> u64 {
     let mut options = [kind, write.targets.online.into(), write.targets.offline.into(), 0, 0, 0, 0, 0, 0, 0, 0];
     options[3..].copy_from_slice(&own_ttl_seconds.to_be_bytes());
     // The event time is one of the values.
-    xxh3_64_with_seed(granary_row::value_bytes(&write.row), xxh3_64(&options))
+    let of_values = xxh3_64_with_seed(granary_row::value_bytes(&write.row), xxh3_64(&options));
+    // The row does not show the features that a patch sets to null.
+    let add = |hash, ordinal: &FeatureOrdinal| xxh3_64_with_seed(&ordinal.0.to_be_bytes(), hash);
+    write.named.iter().flat_map(|named| &named.ordinals).fold(of_values, add)
 }

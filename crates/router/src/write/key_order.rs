@@ -34,10 +34,10 @@ impl SequencedWrite {
         self.commutes() && self.write.event_time > newest
     }
 
-    /// Whether the effect is the same before and after writes with other event times. A put that keeps features reads
-    /// the record.
+    /// Whether the effect is the same before and after writes with other event times. A patch copies values of its record
+    /// into the history.
     fn commutes(&self) -> bool {
-        self.uses_group_ttl && self.write.kind != WriteKind::HardDelete && self.write.kept.is_none()
+        self.uses_group_ttl && self.write.kind != WriteKind::HardDelete && self.write.named.is_none()
     }
 }
 
@@ -113,7 +113,7 @@ mod tests {
             id: WriteId(number.into()),
             idempotency: granary_types::Idempotency::of_unique(WriteId(number.into())),
             stamped_feature: None,
-            kept: None,
+            named: None,
             slot: Slot(0),
             epoch: Epoch(1),
             group: FeatureGroupId(1),

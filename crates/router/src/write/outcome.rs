@@ -3,7 +3,6 @@
 use granary_proto::internal;
 use granary_proto::internal::write_outcome::Status;
 use granary_shard_client::ShardCallError;
-use granary_types::feature_group::TRUST_ONLINE_TAG;
 use granary_types::record::{RECORD_LEN_MAX, WRITABLE_PART_LEN_MAX};
 use granary_types::{ClusterId, Error, ErrorKind, ShardId, WriteStamp};
 
@@ -151,14 +150,23 @@ fn write_result(
             return Err(AttemptError::permanent("group_deleted", error));
         }
         Status::RecordTooLong => {
-            let message = format!("with the update the record would have more than {RECORD_LEN_MAX} bytes");
+            let message = format!("with these values the record would have more than {RECORD_LEN_MAX} bytes");
             return Err(AttemptError::permanent("record_too_long", Error::invalid(message)));
         }
-        Status::KeptFeaturesUnknown
-        | Status::KeptFeaturesMissing
-        | Status::WritablePartTooLong
-        | Status::HistoryMayDiffer => {
-            return Err(cannot_keep_features(outcome.status(), &named()));
+        Status::OtherFeaturesMissing => {
+            let message = "the record does not exist, and an expectation refuses it without the features that this write \
+                           leaves out, or that its caller may not read or write";
+            return Err(AttemptError::permanent("other_features", Error::invalid(message)));
+        }
+        Status::WritablePartTooLong => {
+            let message = format!(
+                "besides the features that its caller may not read or write, a record has at most {WRITABLE_PART_LEN_MAX} bytes"
+            );
+            return Err(AttemptError::permanent("record_too_long", Error::invalid(message)));
+        }
+        Status::KeptFeaturesUnknown | Status::HistoryMayDiffer => {
+            let error = Error::new(ErrorKind::Internal, "the shard has refused a kind of write that was not sent");
+            return Err(AttemptError::permanent("unexpected", error));
         }
         Status::RowUnreadable => {
             let message = "the record's stored row cannot be updated: it or the update cannot be read";
@@ -166,27 +174,6 @@ fn write_result(
         }
     };
     Ok(WriteAck { cluster, shard, raft_index, stamp: WriteStamp(outcome.stamp), became_online, newer_event_time })
-}
-
-fn cannot_keep_features(status: Status, newer_event_time: &str) -> AttemptError {
-    let reason = match status {
-        Status::KeptFeaturesUnknown => format!(
-            "the online store does not have their values from before the record's last change{newer_event_time}: use a \
-             later event time, or `granary load --merge --online`"
-        ),
-        Status::HistoryMayDiffer => format!(
-            "the history may have other values for them than the online store, after an import, an unfinished load, \
-             a write that may be older than a hard delete, or \
-             a load, merge or write to only one store: use `granary load --merge`, or ask an owner of the group to load \
-             the current values with `--online` and then to set the tag {TRUST_ONLINE_TAG} to the present time"
-        ),
-        Status::KeptFeaturesMissing => {
-            "the record does not exist, and an expectation refuses it without them".to_owned()
-        }
-        _ => format!("the other values may then have at most {WRITABLE_PART_LEN_MAX} bytes"),
-    };
-    let message = format!("the write must keep the features that its caller may not read or write, but {reason}");
-    AttemptError::permanent("kept_features", Error::invalid(message))
 }
 
 /// The error of a write that ends. If a response was lost, a later refusal does not mean that nothing was changed.

@@ -12,17 +12,19 @@ use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureOrdinal, Tar
 
 use crate::metering::refuse_if_all_throttled;
 use crate::write::encoded_record::{EncodedRecord, TypedValue};
-use crate::write::kept_features::FeatureRights;
+use crate::write::patch::FeatureRights;
 use crate::write::validate::{resolve_targets, resolve_ttl};
 use crate::{Router, WriteAck};
 
-/// Puts whole records of one group.
+/// Puts records of one group.
 #[derive(Debug, Clone, PartialEq, Default)]
 pub struct PutRecordsCommand {
     /// The name of the feature group.
     pub group: String,
     /// One column for each feature, in any order.
     pub columns: Vec<PutColumn>,
+    /// Whether the records are patches of the features that have a column.
+    pub merge: bool,
     /// The stores to write to; `None` for all that the group has.
     pub targets: Option<Targets>,
     /// The records' time to live; `None` for the group's default.
@@ -34,29 +36,32 @@ pub struct PutRecordsCommand {
 }
 
 impl Router {
-    /// Replaces whole records independently of each other: some may fail while others are acknowledged. Results are in
+    /// Puts records independently of each other: some may fail while others are acknowledged. Results are in
     /// order of the records. Several puts of one record are applied in any order.
     ///
     /// # Errors
     /// `NotFound` for an unknown group; `Invalid` for none or too many records, a feature that is unknown or given
     /// twice, and columns of different lengths.
     pub async fn put_records(&self, command: PutRecordsCommand) -> Result<Vec<Result<WriteAck, Error>>, Error> {
-        let PutRecordsCommand { group, columns, targets, ttl, write_id, timeout } = command;
+        let PutRecordsCommand { group, columns, merge, targets, ttl, write_id, timeout } = command;
         let deadline = self.context.deadline(timeout);
         let names = columns.iter().map(|column| column.feature.as_str()).collect();
         let group = self.group_to_put(&group, names).await?;
         let targets = resolve_targets(&group, targets)?;
-        let protected = self.caller.protected_features(&group)?;
-        let rights = FeatureRights { group: &group, protected, targets, has_own_ttl: ttl.is_some() };
+        let rights = FeatureRights { group: &group, protected: self.caller.protected_features(&group)? };
         let ttl = resolve_ttl(&group, ttl)?;
         let records = columns.first().map_or(0, |column| column.values.len());
         self.check_batch(records)?;
         let table = Table::of(&group, columns)?;
+        let named = merge.then(|| rights.name(table.columns.iter().map(|(ordinal, _)| *ordinal))).transpose()?;
         let validate = move |index: usize| {
             let id = write_id.map(|first| WriteId(first.0.wrapping_add(index as u128)));
             let record = table.record(index, ttl)?;
-            let kept = rights.kept(&record.row, &[])?;
-            self.complete(table.group, record, kept, targets, id)
+            let record = match &named {
+                Some(named) => rights.patch(record, named.clone()),
+                None => rights.put(record)?,
+            };
+            self.complete(table.group, record, targets, id)
         };
         refuse_if_all_throttled(self.execute_batch(0..records, validate, deadline).await)
     }

@@ -3,10 +3,15 @@
 use std::sync::Arc;
 
 use granary_auth::{Action, Resource};
-use granary_proto::convert::write_to_wire;
-use granary_proto::internal::OnlineRevert;
+use granary_catalog::PATCH_VERSION;
+use granary_proto::convert::{patch_to_wire, write_to_wire};
+use granary_proto::internal::write::{Kind, Restore, RevertMarker};
+use granary_proto::internal::{self, OnlineRevert, RestoredPatch};
 use granary_types::record::RawValue;
-use granary_types::{Error, FeatureGroup, Targets, Ttl, Version, WriteId, WriteKind, WriteStamp};
+use granary_types::{
+    Error, FeatureGroup, FeatureOrdinal, NamedFeatures, Needs, Patch, Targets, Ttl, Version, WriteId, WriteKind,
+    WriteStamp,
+};
 
 use crate::write::encoded_record::EncodedRecord;
 use crate::{Router, WriteClass};
@@ -29,7 +34,7 @@ pub struct RevertWrite {
 }
 
 /// What a write of a revert does.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq)]
 pub enum RevertTarget {
     /// Adds a marker to the history.
     History {
@@ -44,6 +49,17 @@ pub enum RevertTarget {
         origin: WriteStamp,
         /// The record's newest hard delete that stays.
         hard_delete: Option<Version>,
+        /// The stamps of the patches that the record loses.
+        dropped_patches: Vec<WriteStamp>,
+        /// The patches that it gets, each with values as in [`RevertWrite::values`].
+        patches: Vec<(Patch, Vec<(String, RawValue)>)>,
+    },
+    /// Writes a patch, in place of an update whose other values are taken back.
+    Patch {
+        /// The features that it sets, in ascending order, with the key and the event time.
+        features: Vec<FeatureOrdinal>,
+        /// Whether it goes to the online store too.
+        is_online: bool,
     },
     /// Removes a hard delete from the online record, which keeps its version. Adds nothing to the history.
     DropDelete {
@@ -66,26 +82,46 @@ impl Router {
         let _permit = self.context.admit(1)?;
         let action = if kind == WriteKind::Put { Action::PutRecord } else { Action::DeleteRecord };
         self.caller.authorize(action, Resource::Group(&group))?;
-        let record =
+        let mut record =
             EncodedRecord { kind, ..EncodedRecord::from_named(&group, values, ttl_seconds.map(Ttl::at_least))? };
-        let targets = Targets {
-            online: !matches!(target, RevertTarget::History { .. }),
-            offline: !matches!(target, RevertTarget::DropDelete { .. }),
+        let version = match kind {
+            WriteKind::SoftDelete => internal::WriteKind::SoftDelete,
+            WriteKind::HardDelete => internal::WriteKind::HardDelete,
+            _ => internal::WriteKind::Put,
         };
-        let write = self.complete_unchecked(&group, record, targets, Some(write_id));
-        let mut message = write_to_wire(&write);
-        match target {
-            RevertTarget::History { reverted } => message.reverted_stamp = Some(reverted.0),
-            RevertTarget::Online { changed_at, origin, hard_delete } => {
-                message.revert = Some(OnlineRevert { origin: origin.0, ..online_revert(changed_at, hard_delete) });
+        let restore = |revert| Restore { revert: Some(revert), version: version.into(), ..Restore::default() };
+        let (online, offline, special) = match target {
+            RevertTarget::History { reverted } => {
+                let marker = RevertMarker { reverted_stamp: reverted.0, is_deleted: kind != WriteKind::Put };
+                (false, true, Some(Kind::RevertMarker(marker)))
+            }
+            RevertTarget::Online { changed_at, origin, hard_delete, dropped_patches, patches } => {
+                let encode = |(patch, values)| {
+                    let row = EncodedRecord::from_named(&group, values, None)?.row;
+                    Ok(RestoredPatch { patch: Some(patch_to_wire(&patch)), row })
+                };
+                let restore = Restore {
+                    dropped_patches: dropped_patches.iter().map(|stamp| stamp.0).collect(),
+                    patches: patches.into_iter().map(encode).collect::<Result<_, Error>>()?,
+                    ..restore(OnlineRevert { origin: origin.0, ..online_revert(changed_at, hard_delete) })
+                };
+                (true, true, Some(Kind::Restore(Box::new(restore))))
             }
             RevertTarget::DropDelete { changed_at, dropped, hard_delete } => {
-                message.revert =
-                    Some(OnlineRevert { dropped_delete_stamp: dropped.0, ..online_revert(changed_at, hard_delete) });
+                let revert = OnlineRevert { dropped_delete_stamp: dropped.0, ..online_revert(changed_at, hard_delete) };
+                (true, false, Some(Kind::Restore(Box::new(restore(revert)))))
             }
-        }
-        let class = if targets.online { WriteClass::Updates } else { WriteClass::Plain };
-        self.write(class, write.slot, message, self.context.deadline(None)).await?;
+            RevertTarget::Patch { features, is_online } => {
+                self.context.view().membership().check_version(PATCH_VERSION, "reverts of events with updates")?;
+                record.kind = WriteKind::Patch(Needs::Nothing);
+                record.named = Some(Box::new(NamedFeatures { ordinals: features, ..NamedFeatures::default() }));
+                (is_online, true, None)
+            }
+        };
+        let write = self.complete_unchecked(&group, record, Targets { online, offline }, Some(write_id));
+        let message = write_to_wire(&write);
+        let message = internal::Write { kind: special.or(message.kind), ..message };
+        self.write(WriteClass::Plain, write.slot, message, self.context.deadline(None)).await?;
         self.charge_paced_write(&write, self.context.runtime.instant());
         Ok(())
     }

@@ -55,7 +55,7 @@ impl Router {
         let record = EncodedRecord { kind, ..EncodedRecord::from_named(group, values, ttl)? };
         let targets = Targets { online: group.online.is_some(), offline: group.offline.is_some() };
         let write =
-            Write { id, idempotency: Idempotency::of_unique(id), ..self.complete(group, record, None, targets, None)? };
+            Write { id, idempotency: Idempotency::of_unique(id), ..self.complete(group, record, targets, None)? };
         Ok(SourceWrite { write, offset, outcome: None })
     }
 

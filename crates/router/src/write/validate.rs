@@ -3,19 +3,19 @@
 use std::sync::Arc;
 
 use granary_auth::{Action, Operation, Resource};
-use granary_catalog::CatalogView;
+use granary_catalog::{CatalogView, HORIZON_VERSION, PATCH_VERSION};
 use granary_placement::slot_of;
 use granary_row::RowView;
 use granary_types::expectation::Observed;
+use granary_types::horizon;
 use granary_types::{
-    Epoch, Error, EventTime, FeatureGroup, FeatureType, Idempotency, KeptFeatures, Targets, Ttl, Write, WriteId,
-    WriteKind,
+    Epoch, Error, EventTime, FeatureGroup, FeatureType, Idempotency, Needs, Targets, Ttl, Write, WriteId, WriteKind,
 };
 
 use crate::catalog::find_group;
 use crate::write::encoded_record::EncodedRecord;
 use crate::write::idempotency;
-use crate::write::kept_features::{FeatureRights, check_not_in_future};
+use crate::write::patch::FeatureRights;
 use crate::{DeleteCommand, PutCommand, Router};
 
 impl Router {
@@ -46,10 +46,8 @@ impl Router {
         self.caller.authorize_operation(Operation::of(action), Resource::Group(&group))?;
         let (targets, ttl) = (resolve_targets(&group, command.targets)?, resolve_ttl(&group, command.ttl)?);
         let record = EncodedRecord::from_named(&group, command.values, ttl)?;
-        let protected = self.caller.protected_features(&group)?;
-        let rights = FeatureRights { group: &group, protected, targets, has_own_ttl: command.ttl.is_some() };
-        let kept = rights.kept(&record.row, &[])?;
-        self.complete(&group, record, kept, targets, command.write_id)
+        let rights = FeatureRights { group: &group, protected: self.caller.protected_features(&group)? };
+        self.complete(&group, rights.put(record)?, targets, command.write_id)
     }
 
     /// Converts a delete into a write.
@@ -73,8 +71,8 @@ impl Router {
         let event_time = EventTime::parse(group.event_time_feature().kind, &time_text)?;
         let row = granary_row::encode_delete(group, &identifier, &time_text)?;
         let kind = if command.hard { WriteKind::HardDelete } else { WriteKind::SoftDelete };
-        let record = EncodedRecord { kind, identifier, event_time, row };
-        self.complete(group, record, None, targets, command.write_id)
+        let record = EncodedRecord { kind, identifier, event_time, row, named: None };
+        self.complete(group, record, targets, command.write_id)
     }
 
     /// Checks what does not depend on the schema, and completes a write.
@@ -87,29 +85,38 @@ impl Router {
         &self,
         group: &FeatureGroup,
         record: EncodedRecord,
-        kept: Option<KeptFeatures>,
         targets: Targets,
         id: Option<WriteId>,
     ) -> Result<Write, Error> {
         if group.uses_write_time && record.event_time != EventTime::MIN {
             return Err(group.needless_event_time());
         }
-        let stamped_feature = group.uses_write_time.then_some(group.event_time);
-        let write =
-            Write { stamped_feature, kept: kept.map(Box::new), ..self.complete_unchecked(group, record, targets, id) };
-        if write.kind != WriteKind::HardDelete {
-            write.event_time.check_ahead(write.invoked_at_us, self.context.settings.event_time_ahead_max)?;
+        if matches!(record.kind, WriteKind::Patch(Needs::Nothing | Needs::OtherFeatures)) {
+            let catalog = self.context.view();
+            if catalog.membership().is_formed() {
+                catalog.membership().check_version(PATCH_VERSION, "merges, and puts that keep protected features,")?;
+            }
         }
-        check_not_in_future(&write)?;
+        let is_timeless =
+            record.named.as_ref().is_some_and(|named| named.time_type.is_some()) && !group.is_key(group.event_time);
+        let stamped_feature = (group.uses_write_time || is_timeless).then_some(group.event_time);
+        let write = Write { stamped_feature, ..self.complete_unchecked(group, record, targets, id) };
+        if write.kind != WriteKind::HardDelete {
+            let mut ahead_max = horizon::ahead_max(&group.tags, self.context.settings.event_time_ahead_max);
+            if (1..HORIZON_VERSION).contains(&self.context.catalog.borrow().membership().cluster_version) {
+                ahead_max = ahead_max.max(horizon::FIRST_RELEASE_HORIZON);
+            }
+            write.event_time.check_ahead(write.invoked_at_us, ahead_max)?;
+        }
         if group.event_time_feature().kind == FeatureType::Fractional {
             write.event_time.check_not_a_date(write.invoked_at_us)?;
         }
-        if !group.expectations.list.is_empty() && matches!(write.kind, WriteKind::Put | WriteKind::Update { .. }) {
-            // An update leaves the features that it does not name as they are.
-            let (row, absent) = (RowView::open(&write.row)?, (write.kind == WriteKind::Put).then_some(Observed::Null));
-            let is_replaced = |feature| write.kept.as_ref().is_none_or(|kept| !kept.ordinals.contains(&feature));
+        if !group.expectations.list.is_empty() && !matches!(write.kind, WriteKind::SoftDelete | WriteKind::HardDelete) {
+            let row = RowView::open(&write.row)?;
+            let is_set = |it| write.named.as_ref().is_none_or(|named| named.ordinals.binary_search(&it).is_ok());
             group.expectations.enforce(|feature| {
-                row.value(feature).map(|value| value.observed()).or(absent).filter(|_| is_replaced(feature))
+                let null = (is_set(feature) && !group.is_key_or_event_time(feature)).then_some(Observed::Null);
+                row.value(feature).map(|value| value.observed()).or(null)
             })?;
         }
         Ok(write)
@@ -128,7 +135,7 @@ impl Router {
             id,
             idempotency: Idempotency::of_unique(id),
             stamped_feature: None,
-            kept: None,
+            named: record.named,
             slot: slot_of(record.identifier.as_bytes()),
             // Each attempt sets it from the catalog.
             epoch: Epoch(0),

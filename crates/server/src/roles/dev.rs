@@ -190,6 +190,7 @@ impl Cluster {
         let settings = granary_router::Settings { memory: MemoryUse::default(), ..parts.router() };
         let router = granary_router::Router::new(runtime.clone(), catalog.clone(), settings, &registry);
         security.reporter.add_router(&router);
+        router.start_deciding_horizons();
         let mut tasks = Vec::new();
         #[cfg(feature = "offline")]
         let services = {

@@ -25,6 +25,7 @@ pub(super) async fn run(config: Config, runtime: Runtime) -> anyhow::Result<()> 
     security.reporter.add_memory(settings.memory.clone());
     let router = granary_router::Router::new(runtime.clone(), catalog, settings, &registry);
     security.reporter.add_router(&router);
+    router.start_deciding_horizons();
     let (ready, access, reporter) = (router.clone(), security.access.clone(), security.reporter.clone());
     let is_cut_off = router.watch_reach();
     listener.reporter.send_clients_away_while(is_cut_off.clone());

@@ -5,6 +5,7 @@ use std::io::{BufRead, BufReader, Read};
 use std::sync::Arc;
 
 use granary_client::{Delete, Put, Write};
+use granary_ingest::columns::without_zero_fractions;
 use granary_ingest::{Format, JsonMember, Literal, OpenFile, RECORD_BYTES_MAX, check_literal, parse_json_record};
 use granary_types::{Error, ErrorKind, FeatureGroup};
 use serde::Deserialize;
@@ -28,8 +29,8 @@ struct Groups {
 }
 
 impl Groups {
-    /// The store gets texts, and so cannot tell how a value was written.
-    fn check(&mut self, name: &str, members: &[JsonMember]) -> Result<(), Error> {
+    /// The store gets texts, and so cannot tell how a value was written. Makes 7 of 7.0 for an Integral.
+    fn check(&mut self, name: &str, members: &mut [JsonMember]) -> Result<(), Error> {
         if !self.by_name.contains_key(name) {
             if self.by_name.len() == GROUPS_MAX {
                 self.by_name.clear();
@@ -37,9 +38,12 @@ impl Groups {
             self.by_name.insert(name.to_owned(), (self.describe)(name)?);
         }
         let Some(group) = &self.by_name[name] else { return Ok(()) };
-        let check =
-            |it: &JsonMember| group.schema.by_name(&it.name).map(|feature| check_literal(feature, || it.literal));
-        members.iter().filter_map(check).collect()
+        for member in members {
+            let Some(feature) = group.schema.by_name(&member.name) else { continue };
+            check_literal(feature, || member.literal)?;
+            member.value = member.value.take().map(|value| without_zero_fractions(feature, value));
+        }
+        Ok(())
     }
 }
 
@@ -94,9 +98,9 @@ fn parse(line: &[u8], groups: &mut Groups) -> anyhow::Result<Write> {
         })?;
     match line {
         Line { feature_group, record: Some(record), delete: None, event_time: None, hard: false } => {
-            let members = parse_json_record(record.get().as_bytes())?;
+            let mut members = parse_json_record(record.get().as_bytes())?;
             if members.iter().any(|member| member.literal != Literal::Text) {
-                groups.check(&feature_group, &members)?;
+                groups.check(&feature_group, &mut members)?;
             }
             let values = members.into_iter().filter_map(|member| Some((member.name, member.value?)));
             Ok(values.fold(Put::new(feature_group), |put, (name, value)| put.value(name, value)).into())

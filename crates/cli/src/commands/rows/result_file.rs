@@ -2,7 +2,7 @@
 //! before all rows are written.
 
 use std::fs::{self, File};
-use std::io::BufWriter;
+use std::io::{BufWriter, Write};
 use std::num::NonZeroUsize;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,7 +21,8 @@ use parquet::file::properties::WriterProperties;
 use tempfile::TempDir;
 
 use super::convert::for_text;
-use super::result_format::{Format, csv_format};
+use super::csv;
+use super::result_format::Format;
 use crate::commands::files::bucket_opener;
 
 /// A row group of Parquet is in memory until it has this size.
@@ -46,7 +47,7 @@ pub(super) struct ResultFile<'a> {
 enum Writer {
     Parquet(ArrowWriter<File>),
     Arrow(FileWriter<BufWriter<File>>),
-    Csv(arrow::csv::Writer<File>),
+    Csv(File),
 }
 
 impl<'a> ResultFile<'a> {
@@ -141,7 +142,10 @@ impl Writer {
                 Self::Parquet(ArrowWriter::try_new(file, schema, Some(properties.build()))?)
             }
             Format::Arrow => Self::Arrow(FileWriter::try_new_buffered(file, &schema)?),
-            Format::Csv => Self::Csv(csv_format(&schema)?.build(file)),
+            Format::Csv => {
+                (&file).write_all(csv::lines(&for_text(&RecordBatch::new_empty(schema))?, true)?.as_bytes())?;
+                Self::Csv(file)
+            }
         })
     }
 
@@ -149,7 +153,7 @@ impl Writer {
         match self {
             Self::Parquet(writer) => writer.write(batch)?,
             Self::Arrow(writer) => writer.write(batch)?,
-            Self::Csv(writer) => writer.write(&for_text(batch)?)?,
+            Self::Csv(file) => file.write_all(csv::lines(&for_text(batch)?, false)?.as_bytes())?,
         }
         Ok(())
     }
@@ -159,7 +163,7 @@ impl Writer {
         let file = match self {
             Self::Parquet(writer) => writer.into_inner()?,
             Self::Arrow(writer) => writer.into_inner()?.into_inner()?,
-            Self::Csv(writer) => writer.into_inner(),
+            Self::Csv(file) => file,
         };
         Ok(file.sync_all()?)
     }

@@ -2,12 +2,7 @@
 
 use std::path::Path;
 
-use arrow::csv::WriterBuilder;
-use arrow::datatypes::Schema;
 use granary_types::Error;
-
-/// Texts of one width sort as their times do.
-const CSV_TIME: &str = "%Y-%m-%dT%H:%M:%S%.9f";
 
 /// The format of a file with rows.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -29,17 +24,4 @@ impl Format {
             _ => Err(Error::invalid(format!("{}: the name must end in .parquet, .arrow or .csv", file.display()))),
         }
     }
-}
-
-/// How rows are written as CSV, to a file or to standard output.
-///
-/// # Errors
-/// `Invalid` if a column has collections.
-pub(super) fn csv_format(schema: &Schema) -> Result<WriterBuilder, Error> {
-    if let Some(field) = schema.fields().iter().find(|field| field.data_type().is_nested()) {
-        let name = field.name();
-        return Err(Error::invalid(format!("CSV cannot hold the collections in column {name:?}: use Parquet or JSON")));
-    }
-    let format = WriterBuilder::new().with_timestamp_format(CSV_TIME.to_owned());
-    Ok(format.with_timestamp_tz_format(format!("{CSV_TIME}%:z")))
 }

@@ -3,14 +3,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use granary_online_store::decode_segment;
+use granary_proto::internal::shard_client::ShardClient;
+use granary_proto::internal::write::{Kind, Update};
 use granary_proto::internal::write_outcome::Status;
-use granary_proto::internal::{Write, WriteKind};
+use granary_proto::internal::{NamedFeatures, ShardWriteRequest, Write, shard_write_response};
+use granary_proto::v12;
 use granary_row::RowView;
-use granary_types::record::RecordUpdate;
 use granary_types::{EventTime, FeatureOrdinal, FeatureValue, Record, RecordIdentifier, SchemaVersion, Value, WriteId};
 use tokio::task::JoinSet;
 
-use crate::cluster::{Clients, Cluster, eventually, put, steady};
+use crate::cluster::{Clients, Cluster, SHARD, eventually, put, steady};
 
 fn value(ordinal: u16, text: &str) -> (FeatureOrdinal, FeatureValue) {
     (FeatureOrdinal(ordinal), FeatureValue { value: Value::String(text.to_owned()), original: None })
@@ -25,20 +27,9 @@ fn put_row(id: u128, record: &str) -> Write {
 
 /// An update that sets the feature with this ordinal.
 fn update(id: u128, record: &str, ordinal: u16) -> Write {
-    let identifier = RecordIdentifier::new(record.to_owned()).expect("short");
-    let update = RecordUpdate {
-        identifier,
-        event_time: None,
-        values: vec![value(ordinal, "there")],
-        nulls: Vec::new(),
-        ttl: None,
-    };
-    Write {
-        kind: WriteKind::Update.into(),
-        row: granary_row::encode_update(&update, SchemaVersion(1)),
-        keeps_event_time: true,
-        ..put(id, record, 0)
-    }
+    let named = Some(NamedFeatures { ordinals: vec![ordinal.into()], time_type: Some(0), protected: Vec::new() });
+    let row = granary_row::encode_values(SchemaVersion(1), None, &[value(ordinal, "there")]);
+    Write { kind: Some(Kind::Update(Update { named })), row, ..put(id, record, 0) }
 }
 
 fn ordinals(row: &[u8]) -> BTreeSet<u16> {
@@ -50,14 +41,8 @@ fn is_applied(status: Status) -> bool {
     matches!(status, Status::Applied | Status::Duplicate)
 }
 
-/// Sends an update until its outcome is final.
 async fn settle(clients: Clients, write: Write) -> Status {
-    loop {
-        let (status, _) = clients.write(std::slice::from_ref(&write)).await[0];
-        if status != Status::Raced {
-            return status;
-        }
-    }
+    clients.write(&[write]).await[0].0
 }
 
 /// Checks that each event of the record has exactly one more feature than the previous event.
@@ -79,30 +64,20 @@ async fn check_events(cluster: &Cluster, record: &str, count: u16) {
     assert_eq!(before, Some((0..=count).collect()));
 }
 
-/// Sends updates in one call, and then retries those that lost a race one by one. Returns how many lost a race.
-async fn settle_all(clients: &Clients, updates: Vec<Write>) -> usize {
+async fn settle_all(clients: &Clients, updates: Vec<Write>) {
     let outcomes = clients.write(&updates).await;
-    let mut raced = 0;
-    for (write, (status, _)) in updates.into_iter().zip(outcomes) {
-        raced += usize::from(status == Status::Raced);
-        let status = if status == Status::Raced { settle(clients.clone(), write).await } else { status };
-        assert!(is_applied(status), "{status:?}");
-    }
-    raced
+    assert!(outcomes.iter().all(|(status, _)| is_applied(*status)), "{outcomes:?}");
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn concurrent_updates_of_one_record_are_all_applied() {
-    // More updates than are merged on an async thread.
     const CALL: u16 = 40;
     let cluster = Cluster::start(steady).await;
     let clients = cluster.clients();
     clients.write(&[put_row(1, "r")]).await;
     let update_of = |ordinal: u16| update(u128::from(100 + ordinal), "r", ordinal);
-    // Without other writes to the record, the leader applies one of them in each of its attempts.
-    let raced = settle_all(&clients, (1..=CALL).map(update_of).collect()).await;
-    assert!(raced < usize::from(CALL), "the leader applies some of them without a retry");
-    // As many updates in separate calls, and at the same time as many in one call. Which of them win is random.
+    settle_all(&clients, (1..=CALL).map(update_of).collect()).await;
+    // As many updates in separate calls, and at the same time as many in one call.
     let mut in_flight = JoinSet::new();
     for ordinal in CALL + 1..=2 * CALL {
         in_flight.spawn(settle(clients.clone(), update_of(ordinal)));
@@ -115,7 +90,7 @@ async fn concurrent_updates_of_one_record_are_all_applied() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn updates_that_conflict_within_one_entry_are_not_proposed_together() {
+async fn updates_of_one_record_are_proposed_once() {
     const COUNT: u16 = 12;
     let cluster = Cluster::start(steady).await;
     let clients = cluster.clients();
@@ -147,7 +122,6 @@ async fn updates_succeed_during_puts_to_the_same_record() {
         });
     }
     for ordinal in 1..=10_u16 {
-        // One call is enough, because the leader retries by itself.
         let outcomes = clients.write(&[update(u128::from(100 + ordinal), "r", ordinal)]).await;
         assert!(is_applied(outcomes[0].0), "{outcomes:?}");
     }
@@ -198,17 +172,28 @@ async fn update_retried_after_its_leader_died_is_applied_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn refused_updates_return_their_status_and_only_leaders_merge() {
+async fn refused_updates_return_their_status_also_in_the_form_of_version_12() {
     let cluster = Cluster::start(steady).await;
     let clients = cluster.clients();
     assert_eq!(clients.write(&[update(1, "nobody", 1)]).await[0].0, Status::NoRecord);
     clients.write(&[put_row(2, "r")]).await;
-    let older = Write { keeps_event_time: false, event_seconds: 4, ..update(3, "r", 1) };
+    let with_time = Some(Kind::Update(Update { named: Some(NamedFeatures::default()) }));
+    let older = Write { kind: with_time, event_seconds: 4, ..update(3, "r", 1) };
     let mixed = clients.write(&[older, put(4, "other", 1), update(5, "r", 2), update(6, "nobody", 1)]).await;
     let statuses: Vec<_> = mixed.into_iter().map(|(status, _)| status).collect();
     assert_eq!(statuses, [Status::OlderEventTime, Status::Applied, Status::Applied, Status::NoRecord]);
-    let leader = cluster.client(cluster.leader().await);
-    assert!(leader.write(vec![Write { based_on: 7, ..update(7, "r", 3) }]).await.is_none(), "not merged by the leader");
-    let row = cluster.linearizable("r").await;
-    assert_eq!(ordinals(&row.row), BTreeSet::from([0, 2]));
+    let old = [update(7, "r", 3), update(8, "nobody", 1), update(9, "r", 4)];
+    let writes = old.map(|write| v12::downgrade(write, || vec![1, 3, 4], 0)).into();
+    let mut request = ShardWriteRequest { shard: SHARD.0, writes, ..Default::default() };
+    v12::unwrap_request(&mut request);
+    let response = ShardClient::new(cluster.client(cluster.leader().await).channel.clone())
+        .write(request)
+        .await
+        .expect("a response");
+    let Some(shard_write_response::Result::Written(written)) = response.into_inner().result else {
+        panic!("no leader")
+    };
+    let statuses: Vec<_> = written.outcomes.iter().map(|outcome| outcome.status()).collect();
+    assert_eq!(statuses, [Status::Applied, Status::NoRecord, Status::Raced]);
+    assert_eq!(ordinals(&cluster.linearizable("r").await.row), BTreeSet::from([0, 2, 3]));
 }
