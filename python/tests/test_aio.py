@@ -19,7 +19,7 @@ def test_calls_have_the_results_of_the_other_client(store: granary.DevStore, use
             records = await asyncio.gather(*(group.get("42", list(RECORD)) for _ in range(100)))
             assert records == [RECORD] * 100
             assert len(await group.get(["42", "43"])) == 2
-            await group.update("42", {"trips": 8})
+            await group.update("42", {"trips": 8, "updated": RECORD["updated"]})
             table = await client.features([f"{users.name}:trips"], {"user_id": ["42", "43"]}).pandas()
             assert table["trips"].tolist() == [8, 7]
             await group.delete("42", RECORD["updated"])

@@ -1,5 +1,6 @@
 """Bulk loads of frames and files."""
 
+import base64
 import datetime as dt
 import json
 import os
@@ -34,10 +35,10 @@ def write(path: Path) -> Path:
 
 
 def test_a_frame_is_loaded_once_and_its_newest_rows_go_online(users: granary.FeatureGroup) -> None:
-    first = users.load(pyarrow.table(ROWS), online=True)
+    first = users.load(pyarrow.table(ROWS))
     assert (first.rows, first.online_records, first.already_loaded) == (3, 2, False)
     with pytest.warns(granary.RepeatedLoadWarning, match="again=True.*the frame, loaded at"):
-        assert users.load(pyarrow.table(ROWS), online=True).already_loaded
+        assert users.load(pyarrow.table(ROWS)).already_loaded
     assert users.history("007").arrow()["trips"].to_pylist() == [1, 2]
     record = users.get("007")
     assert record is not None and record["trips"] == 2
@@ -48,7 +49,7 @@ def test_the_command_line_skips_a_file_that_python_has_loaded(
     store: granary.DevStore, users: granary.FeatureGroup, tmp_path: Path, name: str
 ) -> None:
     path = write(tmp_path / name)
-    loaded = users.load(path)
+    loaded = users.load(path, online=False)
     assert users.history("007").arrow()["trips"].to_pylist() == [1, 2] and users.get("007") is None
     command = [os.environ["GRANARY"], "load", users.name, str(path), "--endpoint", store.endpoint, "--output=json"]
     again = json.loads(subprocess.run(command, capture_output=True, check=True).stdout)
@@ -64,6 +65,34 @@ def test_an_invalid_row_or_a_damaged_file_loads_nothing(users: granary.FeatureGr
     with pytest.raises(granary.InvalidRequest, match="damaged.parquet: is not a complete Parquet file"):
         users.load([good, damaged])
     assert users.history("007").arrow().num_rows == 0
+
+
+def test_a_damaged_arrow_schema_in_a_file_is_named(
+    store: granary.DevStore, users: granary.FeatureGroup, tmp_path: Path
+) -> None:
+    path = tmp_path / "rows.parquet"
+    pyarrow.parquet.write_table(pyarrow.table(ROWS | {"rating": [1.5] * 3}), path)
+    text = pyarrow.parquet.read_metadata(path).metadata[b"ARROW:schema"]
+    schema = base64.b64decode(text)
+    # The precision of `rating`, for which Arrow knows only three values.
+    place = schema.index(b"\x02\x00", schema.index(b"rating"))
+    damaged = base64.b64encode(schema[:place] + b"\x42" + schema[place + 1 :])
+    path.write_bytes(path.read_bytes().replace(text, damaged))
+    command = [os.environ["GRANARY"], "load", users.name, str(path), "--endpoint", store.endpoint]
+    refused = subprocess.run(command, capture_output=True, text=True)
+    assert refused.returncode == 2 and "Arrow schema in the footer is damaged" in refused.stderr, refused
+
+
+def test_texts_come_back_as_they_were(store: granary.DevStore, users: granary.FeatureGroup, tmp_path: Path) -> None:
+    def run(*arguments: object) -> None:
+        subprocess.run([os.environ["GRANARY"], *map(str, arguments), "--endpoint", store.endpoint], check=True)
+
+    lines = [f'{{"user_id": {id}, "updated": "2024-01-01T00:00:00Z", "country": {it}}}' for id, it in enumerate(["1.10", '""', "null"])]
+    (tmp_path / "in.jsonl").write_text("\n".join(lines))
+    run("load", users.name, tmp_path / "in.jsonl")
+    run("sql", f"SELECT 'again' || user_id AS user_id, updated, country FROM {users.name}", "--to", tmp_path / "out.csv")
+    run("load", users.name, tmp_path / "out.csv")
+    assert users.get(["again0", "again1", "again2"]).arrow()["country"].to_pylist() == ["1.10", "", None]
 
 
 def trips(users: granary.FeatureGroup) -> list[int]:

@@ -59,11 +59,11 @@ def test_rows_that_were_not_loaded_online_are_named_once(store: granary.Store, n
     client = granary.AsyncStore(store.endpoint)
     group = client.sync.create_feature_group(new_name("loaded"), ROWS, record_identifier="shop", event_time="at")
     for read in (lambda: group.get(1), lambda: asyncio.run(client.features([group.name], {"shop": 1}).pandas())):
-        group.load(ROWS, again=True)
-        with pytest.warns(granary.OnlyNullsWarning, match="only into the offline store.*online=True, again=True"):
+        group.load(ROWS, online=False, again=True)
+        with pytest.warns(granary.OnlyNullsWarning, match="only into the offline store.*again=True"):
             read()
         read()
-    group.load(ROWS, online=True, again=True)
+    group.load(ROWS, again=True)
     assert group.get(7) is None and group.get(1) is not None
 
 

@@ -1,7 +1,9 @@
 """The rule of a record: each feature has the value of the newest event that sets it, online and in training."""
 
 import datetime as dt
+import os
 import random
+import signal
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -103,7 +105,9 @@ def test_random_histories_follow_the_rule_also_after_kills(seed: int, tmp_path: 
             for _ in range(25):
                 events += write_at_random(store.feature_group("g"), dice, ids, ttl)
             if round < 2:
-                store.server._process.kill()
+                supervisor = store.server._process
+                os.kill(int(Path(f"/proc/{supervisor.pid}/task/{supervisor.pid}/children").read_text()), signal.SIGKILL)
+                supervisor.wait()
                 continue
             assert served(store, "g", ids) == latest(store, "g", ids) == [model(events, id, now()) for id in ids]
             assert served(store, "g", ids, look_back=look_back) == [model(events, id, now(), look_back) for id in ids]

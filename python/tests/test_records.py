@@ -147,7 +147,7 @@ def test_added_features_leave_a_served_model_alone(store: granary.DevStore, user
     service = store.create_feature_service(users.name, [users.name])
     before = store.features(service, {"user_id": "7"}).arrow()
     users.add_features({"address": "Json"})
-    users.update("7", {"address": {"city": "Bonn"}})
+    users.update("7", {"address": {"city": "Bonn"}, "updated": DAY})
     assert users.get("7", ["trips", "address"]) == {"trips": 5, "address": {"city": "Bonn"}}
     assert store.features(service, {"user_id": "7"}).arrow() == before
     with pytest.raises(granary.InvalidRequest, match="address"):
@@ -187,8 +187,10 @@ def test_a_new_time_to_live_counts_for_later_puts(users: granary.FeatureGroup) -
         users.set_ttl(ttl)
         users.put({"user_id": user, "updated": now})
     assert (users.expires_at("a"), users.expires_at("b")) == (now + day, None)
-    users.update("b", {"updated": now + day}, ttl=day)
-    assert users.expires_at("b") == now + 2 * day
+    # A record lives as long as any of its features.
+    for user in "ab":
+        users.update(user, {"updated": now, "trips": 1}, ttl=2 * day)
+    assert (users.expires_at("a"), users.expires_at("b")) == (now + 2 * day, None)
     with pytest.raises(granary.NotFound):
         users.expires_at("c")
 

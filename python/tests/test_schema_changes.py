@@ -70,7 +70,7 @@ def test_five_changes_under_a_served_model(store: granary.DevStore, group: grana
     with pytest.raises(granary.AlreadyExists, match="granary offline optimize"):
         group.add_features({"Score": "String"})
     group.add_features({"new": "Boolean"})
-    group.update("a", {"new": True})
+    group.update("a", {"at": START, "new": True})
     check(old=[1, 2], new=True)
     command(store, "feature-group", "update", group.name, "--drop-feature", "old")
     assert command(store, "offline", "optimize", group.name)["freed_names"] == ["score", "old"]

@@ -31,6 +31,7 @@ def causes_by_feature(report: granary.SkewReport) -> dict[str, dict[str, int]]:
 def test_each_cause_is_counted_for_the_features_that_it_has_changed(store: granary.DevStore, new_name: NewName) -> None:
     types, began = {"id": "Integral", "at": "Timestamp", "score": "Integral", "city": "String"}, now()
     users = store.create_feature_group(new_name("skewed"), types, record_identifier="id", event_time="at")
+    users.update_tags({"granary_horizon": "1d"})
 
     def put(ids: range, age: dt.timedelta, score: int, **options: Any) -> None:
         users.put([{"id": id, "at": began - age, "score": score, "city": "Bern"} for id in ids], **options)

@@ -69,6 +69,8 @@ struct Event {
     kind: Kind,
     /// Unique in a round.
     value: i64,
+    /// When it arrives.
+    written: u64,
 }
 
 /// What a read or a training set has for each record, for each version of the service.
@@ -326,7 +328,7 @@ impl Round {
             _ => Kind::Put { ttl_minutes: *[None, None, Some(2), Some(30)].choose(rng).expect("not empty") },
         };
         self.next_value += rng.random_range(1..4);
-        Event { record, time, kind, value: self.next_value }
+        Event { record, time, kind, value: self.next_value, written: self.start + minute * MINUTE + 10 * SECOND }
     }
 
     /// Loads some rows of the last third of the records.
@@ -376,7 +378,7 @@ impl Round {
                 // These have expired on arrival, so the scan is sure to find something.
                 let kind = Kind::Put { ttl_minutes: Some(1) };
                 for record in 100 * minute.cast_signed()..100 * minute.cast_signed() + 30 {
-                    subject.write(Event { record, time: self.start, kind, value: 0 }).await;
+                    subject.write(Event { record, time: self.start, kind, value: 0, written: now }).await;
                 }
                 markers = subject.wait_for_expiry(markers).await;
             }
@@ -385,14 +387,28 @@ impl Round {
         }
     }
 
-    /// Gives the oracle the good events at their event times, and reads it at each cut-off.
+    /// The writes that have arrived after a newer hard delete, and that no later one has removed by then.
+    fn after_hard_deletes(&self) -> impl Iterator<Item = Event> {
+        self.good.iter().enumerate().filter_map(|(index, event)| {
+            let is_hard = |it: &&Event| it.kind == Kind::Delete(v1::DeletionMode::Hard) && it.record == event.record;
+            let deletes = |events: &[Event]| events.iter().filter(is_hard).map(|it| it.time).collect::<Vec<_>>();
+            let is_hidden = deletes(&self.good[..index]).iter().any(|time| *time > event.time);
+            let is_removed =
+                deletes(&self.good[index..]).iter().any(|time| (event.time..=event.written).contains(time));
+            (event.kind != Kind::Load && is_hidden && !is_removed).then_some(*event)
+        })
+    }
+
+    /// Gives the oracle the good events at their event times, those after a hard delete again at their writes, and reads it
+    /// at each cut-off.
     async fn replay(&self, oracle: &mut Store, cut_offs: &[u64]) -> Vec<Values> {
-        let mut events = self.good.clone();
-        events.sort_by_key(|event| event.time);
+        let in_time = self.good.iter().map(|event| Event { written: event.time, ..*event });
+        let mut events: Vec<_> = in_time.chain(self.after_hard_deletes()).collect();
+        events.sort_by_key(|event| event.written);
         let (mut events, mut served) = (events.into_iter().peekable(), Vec::new());
         for cut_off in cut_offs {
-            while let Some(event) = events.next_if(|event| event.time <= *cut_off) {
-                oracle.move_clock(event.time);
+            while let Some(event) = events.next_if(|event| event.written <= *cut_off) {
+                oracle.move_clock(event.written);
                 let kind = if event.kind == Kind::Load { Kind::Put { ttl_minutes: None } } else { event.kind };
                 assert!(oracle.write(Event { kind, ..event }).await);
             }
@@ -448,7 +464,10 @@ async fn a_training_set_has_what_the_online_store_serves() {
             round.assert_equal("against the oracle", *cut_off, joined, served, |_| true);
         }
         for (cut_off, served) in cut_offs.iter().zip(&served).step_by(23) {
-            assert_eq!(subject.latest_rows(*cut_off).await, served[0], "SQL at {}", text(*cut_off));
+            let rows = [subject.latest_rows(*cut_off).await, served[1].clone()];
+            round.assert_equal("SQL", *cut_off, &rows, served, |it| {
+                round.after_hard_deletes().all(|event| event.record != it)
+            });
         }
 
         let times: Vec<u64> = round.served.iter().map(|(time, _)| *time).collect();

@@ -10,7 +10,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
-use granary_history::model::{Change, EventKind, Key, WriteCall};
+use granary_history::model::{Call, Change, Event, EventKind, Key, TableRow, WriteCall};
 use granary_history::{History, Recorder};
 use granary_proto::v1::feature_store_client::FeatureStoreClient;
 use granary_proto::v1::jobs_client::JobsClient;
@@ -112,14 +112,39 @@ async fn read_own_writes(router: &Channel, entity: i64, sessions: &[Vec<u8>]) ->
     read(router.clone(), "totals", &entity.to_string(), EVENT_TIME_BASE).await
 }
 
+/// The value of each event of a window, by its time and record. An update corrects the preceding put.
+fn corrected_events(history: &History) -> BTreeMap<(i64, &Key), &Option<String>> {
+    let (mut rows, mut changes) = (Vec::new(), BTreeMap::new());
+    for event in &history.events {
+        match &event.kind {
+            EventKind::TableRow(row) if row.key.group == GROUP => rows.push(row),
+            EventKind::Invoke { call: Call::Write(write), .. } => _ = changes.insert(&write.write_id, &write.change),
+            _ => {}
+        }
+    }
+    rows.sort_by_key(|row| (&row.key, row.event_time, row.sequence));
+    let is_update = |row: &TableRow| matches!(changes.get(&row.write_id), Some(Change::Patch { .. }));
+    let mut events = BTreeMap::new();
+    for record in rows.chunk_by(|one, next| one.key == next.key) {
+        let mut before: Vec<&TableRow> = Vec::new();
+        for row in record {
+            before.push(row);
+            let put = before.iter().rposition(|it| !is_update(it));
+            let first = put.map_or(0, |put| put + usize::from(before[put].value.is_none()));
+            events.insert((before.get(first).unwrap_or(row).event_time, &row.key), &row.value);
+            if matches!(changes.get(&row.write_id), Some(Change::HardDelete)) {
+                before.retain(|it| it.sequence > row.sequence);
+            }
+        }
+    }
+    events
+}
+
 /// Compares the view `writers` with the table's rows in the history, which the checkers compare with the writes.
 pub(crate) async fn check_writers(cluster: &Cluster, history: &History) -> anyhow::Result<()> {
-    let rows =
-        history.events.iter().filter_map(|it| if let EventKind::TableRow(row) = &it.kind { Some(row) } else { None });
-    let mut rows: Vec<_> = rows.filter(|row| row.key.group == GROUP).collect();
-    rows.sort_by_key(|row| row.sequence);
-    let events: BTreeMap<_, _> = rows.iter().map(|row| ((row.event_time, &row.key), &row.value)).collect();
-    let cut_off = events.keys().next_back().context("the table is empty")?.0 + 1;
+    let events = corrected_events(history);
+    let time_of = |event: &Event| if let EventKind::TableRow(row) = &event.kind { Some(row.event_time) } else { None };
+    let cut_off = history.events.iter().filter_map(time_of).max().context("the table is empty")? + 1;
     let tail = (cut_off / DAY_SECONDS - 90) * DAY_SECONDS;
     let mut expected = BTreeMap::<&str, Totals>::new();
     for value in events.iter().filter(|((time, _), _)| *time >= tail).filter_map(|(_, value)| value.as_ref()) {

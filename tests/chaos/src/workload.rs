@@ -234,12 +234,12 @@ impl Client {
         let change = match self.rng.random_range(0..10) {
             0 => Change::SoftDelete,
             1..=3 if on_reset_key => Change::HardDelete,
-            9 => Change::Update { value: format!("{}-{tick}", self.number) },
+            9 => Change::Patch { value: format!("{}-{tick}", self.number) },
             _ => Change::Put { value: format!("{}-{tick}", self.number) },
         };
         // Puts have even event times, many of them equal or late. Deletes have unique, odd ones.
         let event_time = match change {
-            Change::Put { .. } | Change::Update { .. } => {
+            Change::Put { .. } | Change::Update { .. } | Change::Patch { .. } => {
                 tick / 4 * 8 - 8 * self.rng.random_range(0..4) * i64::from(tick % 3 == 0)
             }
             Change::SoftDelete | Change::HardDelete | Change::ExpiredPut { .. } => 2 * tick + 1,
@@ -336,7 +336,8 @@ async fn send(store: &mut FeatureStoreClient<GrpcChannel>, call: &WriteCall) -> 
             };
             return Ok(store.put_record(request).await?.into_inner());
         }
-        Change::Update { value } => {
+        Change::Update { .. } => unreachable!("the native API has patches"),
+        Change::Patch { value } => {
             let request = v1::UpdateRecordRequest {
                 feature_group: call.key.group.clone(),
                 record_identifier: key,

@@ -179,6 +179,19 @@ def check_new_writes(site, ledger):
     check_users(site, users)
     check_payments(site, [payment])
     assert sorted(it["trips"] for it in site.tail()) == [401, 420]
+    check_patches(site)
+
+
+def check_patches(site):
+    """Record 12 was put by the release, and record 30 was loaded."""
+    wait_until(lambda: has_newest_cluster_version(site), PATIENCE, "the cluster version has risen")
+    site.run("update", "users", 12, f"at={day(8)}", "city=Porto")
+    (site.directory / "tiers.csv").write_text(f"id,at,tier\n30,{day(8)},iron\n")
+    site.run("load", "users", "tiers.csv", "--merge=tier")
+    site.put("users", [data.user(12, 6, 612)])
+    expected = [data.user(12, 8, 612, city="Porto"), data.user(30, 8, 130, tier="iron")]
+    assert_same([it for it in online(site, "users") if it["id"] in ("12", "30")], as_text(expected))
+    assert_same(site.sql("SELECT id, at, trips, city, tier FROM latest(users) WHERE id IN (12, 30)"), expected)
 
 
 @for_each(archives(ARCHIVES))
@@ -190,6 +203,18 @@ def test_data_of_a_release_is_complete_and_takes_writes(archive, tmp_path):
         check_cards(site, data.PAYMENTS, 2024)
         start(site.compactor, site.query, site.consumer)
         check_everything(site.connect(), stored_ledger())
+
+
+def test_an_upgrade_gives_a_horizon_only_to_groups_with_rows_from_the_future(tmp_path):
+    archive = ARCHIVES / "0.1.0.tar.xz"
+    with site_for(archive, tmp_path) as site:
+        del site.settings["router.event_time_ahead_max"]
+        site.unpack(archive).start().connect()
+        horizon = lambda group: site.call("DescribeFeatureGroup", name=group).get("tags", {}).get("granary_horizon")
+        is_decided = lambda: horizon("payments") not in (None, "upgrading") and horizon("users") is None
+        wait_until(is_decided, PATIENCE, "the groups have their horizons")
+        site.put("payments", [data.payment(13, 2100)])
+        assert "granary_horizon" in site.run("put", "users", "id=1", "at=2100-01-01T00:00:00Z", code=INVALID)
 
 
 def test_nodes_that_used_fjall_open_with_sled_and_lose_nothing(tmp_path):

@@ -97,7 +97,7 @@ fn count(history: &History, operations: &Operations) -> Counts {
     for key in operations.keys.values() {
         let acknowledged = || key.writes.iter().filter(|write| write.acked.is_some());
         counts.acknowledged += acknowledged().count() as u64;
-        let is_update = |write: &&Write| matches!(write.call.change, Change::Update { .. });
+        let is_update = |write: &&Write| matches!(write.call.change, Change::Update { .. } | Change::Patch { .. });
         counts.updated += acknowledged().filter(is_update).count() as u64;
         counts.unknown += key.writes.iter().filter(|write| write.acked.is_none()).count() as u64;
         counts.failed += key.failed.len() as u64;

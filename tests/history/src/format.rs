@@ -67,6 +67,7 @@ enum Type {
 enum Function {
     Put,
     Update,
+    Patch,
     Fleeting,
     Delete,
     HardDelete,
@@ -395,6 +396,7 @@ fn line_of_write(call: WriteCall, base: Line) -> Line {
     let (f, value, lives) = match call.change {
         Change::Put { value } => (Function::Put, Some(value), None),
         Change::Update { value } => (Function::Update, Some(value), None),
+        Change::Patch { value } => (Function::Patch, Some(value), None),
         Change::ExpiredPut { value, ttl } => (Function::Fleeting, Some(value), Some(ttl)),
         Change::SoftDelete => (Function::Delete, None, None),
         Change::HardDelete => (Function::HardDelete, None, None),
@@ -509,6 +511,7 @@ fn call_of(line: &mut Line) -> Result<Call, String> {
         }
         Function::Put => Change::Put { value: take!(line.value) },
         Function::Update => Change::Update { value: take!(line.value) },
+        Function::Patch => Change::Patch { value: take!(line.value) },
         Function::Fleeting => Change::ExpiredPut { value: take!(line.value), ttl: take!(line.lives) },
         Function::Delete => Change::SoftDelete,
         Function::HardDelete => Change::HardDelete,

@@ -60,6 +60,11 @@ pub enum Change {
         /// The value, unique among the values of the key.
         value: String,
     },
+    /// Sets only the value of a record that exists. Unlike an update it may be late, and an older put still sets the rest.
+    Patch {
+        /// The value, unique among the values of the key.
+        value: String,
+    },
     /// A put that had already expired when it was made: it always reads as absent, and the store removes the record
     /// when it finds it.
     ExpiredPut {
@@ -78,7 +83,9 @@ impl Change {
     /// The value that is written; `None` for deletes.
     pub fn value(&self) -> Option<&String> {
         match self {
-            Self::Put { value } | Self::Update { value } | Self::ExpiredPut { value, .. } => Some(value),
+            Self::Put { value } | Self::Update { value } | Self::Patch { value } | Self::ExpiredPut { value, .. } => {
+                Some(value)
+            }
             Self::SoftDelete | Self::HardDelete => None,
         }
     }

@@ -170,9 +170,18 @@ fn check_updates(tables: &Tables<'_>, operations: &Operations) -> Vec<Violation>
     rows.sort_by_key(|row| (&row.1.stream, row.1.sequence));
     let mut records: BTreeMap<&Key, CurrentRecord<'_>> = BTreeMap::new();
     let mut found = Vec::new();
-    for row in rows {
+    for &row in &rows {
         let Some(change) = changes.get(row.1.write_id.as_str()) else { continue };
         let current = records.entry(&row.1.key).or_default();
+        if matches!(change, Change::Patch { .. }) {
+            let record = rows.iter().filter(|it| it.1.key == row.1.key);
+            let base = base_of_patch(row.1, record.filter_map(|it| Some((*it, *changes.get(&*it.1.write_id)?))));
+            if current.live_row.is_none() || base.and_then(|base| base.1.kept.as_ref()) != row.1.kept.as_ref() {
+                let claim = "a patch was applied to a missing record, or lacks the other feature of the preceding put";
+                let evidence = [row].into_iter().chain(base).map(describe_row).collect();
+                found.push(Violation::new(Rule::UpdateBase, Some(&row.1.key), claim, evidence));
+            }
+        }
         if matches!(change, Change::Update { .. }) {
             let base = current.live_row.filter(|base| base.1.event_time <= row.1.event_time);
             if base.is_none_or(|base| base.1.kept != row.1.kept) {
@@ -188,6 +197,24 @@ fn check_updates(tables: &Tables<'_>, operations: &Operations) -> Vec<Violation>
         current.apply(change, row);
     }
     found
+}
+
+/// The newest put or soft delete before a patch by event time, unless a hard delete has removed it. The rows of the patch's
+/// record are in the order of their stream.
+fn base_of_patch<'a>(
+    patch: &TableRow,
+    record: impl Iterator<Item = (&'a (u64, &'a TableRow), &'a Change)>,
+) -> Option<&'a (u64, &'a TableRow)> {
+    let version = |row: &TableRow| (row.event_time, row.sequence);
+    let mut before: Vec<&(u64, &TableRow)> = Vec::new();
+    for (row, change) in record.filter(|(row, _)| version(row.1) < version(patch)) {
+        match change {
+            Change::HardDelete => before.retain(|it| it.1.event_time > row.1.event_time),
+            Change::Patch { .. } => {}
+            _ => before.push(row),
+        }
+    }
+    before.into_iter().max_by_key(|row| version(row.1))
 }
 
 /// Checks that streams have no gaps. Groups share the sequence numbers of a stream, so none may be missing up to the

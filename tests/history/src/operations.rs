@@ -294,6 +294,7 @@ impl Write {
         let what = match change {
             Change::Put { value } => format!("put {key} = {value}"),
             Change::Update { value } => format!("updated {key} to {value}"),
+            Change::Patch { value } => format!("patched {key} to {value}"),
             Change::ExpiredPut { value, ttl } => format!("put {key} = {value}, expired after {ttl},"),
             Change::SoftDelete => format!("soft-deleted {key}"),
             Change::HardDelete => format!("hard-deleted {key}"),

@@ -125,7 +125,7 @@ impl<'a> Register<'a> {
             self.class_of_write.push(class_index);
             self.classes[class_index].writes.push(index);
             match &write.call.change {
-                Change::Put { value } | Change::Update { value } => {
+                Change::Put { value } | Change::Update { value } | Change::Patch { value } => {
                     self.by_value.insert(value, index);
                 }
                 Change::SoftDelete | Change::HardDelete | Change::ExpiredPut { .. } => {
@@ -222,7 +222,7 @@ impl<'a> Register<'a> {
                 write.call.change.value()?;
                 let seen = last_reads.get(&index);
                 let acked = write.acked.map_or(Bound::NEVER, |(at, _)| Bound { at, by: Some(Op::Write(index)) });
-                let was_online = became_online(write);
+                let was_online = became_online(write) && !self.may_precede_patch(write);
                 let must_count = seen.is_some() || was_online || acked.at < end.at;
                 let mut first = if acked.at < end.at { acked } else { Bound::NEVER };
                 if was_online {
@@ -286,7 +286,11 @@ impl<'a> Register<'a> {
 
     fn check_online(&self) -> Option<Violation> {
         for (index, write) in self.writes.iter().enumerate().filter(|(_, write)| became_online(write)) {
-            let newer = self.deadlines[self.class_of_write[index] + 1];
+            let newer = if self.may_precede_patch(write) {
+                self.first_newer_whole_write(write)
+            } else {
+                self.deadlines[self.class_of_write[index] + 1]
+            };
             if write.invoked > newer.at {
                 let claim = "a write reportedly became the online value, but it began after a newer version was \
                              acknowledged or seen";
@@ -294,6 +298,22 @@ impl<'a> Register<'a> {
             }
         }
         None
+    }
+
+    /// Whether a put may have set only the rest of its record, because a newer patch had set the value.
+    fn may_precede_patch(&self, put: &Write) -> bool {
+        let is_newer_patch = |it: &&Write| {
+            is_patch(it) && it.call.event_time > put.call.event_time && put.acked.is_some_and(|(at, _)| it.invoked < at)
+        };
+        !is_patch(put) && self.writes.iter().any(is_newer_patch)
+    }
+
+    /// The first acknowledgement of a write that sets all features, with a newer event time.
+    fn first_newer_whole_write(&self, put: &Write) -> Bound {
+        let writes = self.writes.iter().enumerate();
+        let newer = writes.filter(|(_, it)| !is_patch(it) && it.call.event_time > put.call.event_time);
+        let acked = newer.filter_map(|(index, it)| Some(Bound { at: it.acked?.0, by: Some(Op::Write(index)) }));
+        acked.min().unwrap_or(Bound::NEVER)
     }
 
     fn check_zones(&self) -> Option<Violation> {
@@ -434,6 +454,10 @@ fn with_read_last(mut violation: Violation, description: (u64, String)) -> Viola
     violation.evidence.retain(|line| *line != description.1);
     violation.evidence.push(description.1);
     violation
+}
+
+fn is_patch(write: &Write) -> bool {
+    matches!(write.call.change, Change::Patch { .. })
 }
 
 /// Whether the acknowledgement says that the write became the online value when it was applied.

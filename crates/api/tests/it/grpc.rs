@@ -427,11 +427,12 @@ async fn a_superseded_write_returns_the_newer_event_time() {
 }
 
 #[tokio::test]
-async fn every_write_refuses_event_times_more_than_ten_years_ahead() {
+async fn every_write_refuses_event_times_beyond_the_horizon() {
     let cluster = Cluster::start().await;
     let router = cluster.router(granary_router::Settings::default(), &prometheus::Registry::new());
     let mut client = FeatureStoreClient::new(serve_on(cluster.api_over(router).await).await);
-    client.create_feature_group(orders()).await.expect("created");
+    let tags = [("granary_horizon".to_owned(), "10years".to_owned())].into();
+    client.create_feature_group(v1::CreateFeatureGroupRequest { tags, ..orders() }).await.expect("created");
     let year = chrono::Datelike::year(&chrono::DateTime::<chrono::Utc>::from(std::time::SystemTime::now()));
     let (near, far) = (format!("{}-01-01T00:00:00Z", year + 9), format!("{}-01-01T00:00:00Z", year + 12));
     let record = |at: &str| vec![text("id", "1"), text("at", at)];

@@ -51,7 +51,8 @@ async fn writes_and_reads_single_records(client: &Client) {
     let ada = client.get("users", "ada", &[]).await.expect("read").expect("it was put");
     assert_eq!((text(&ada, "trips"), text(&ada, "rating")), (Some("7".into()), Some("4.5".into())));
 
-    session.merge(&client.update(Update::new("users", "ada").value("trips", 8)).await.expect("updated").session());
+    let update = Update::new("users", "ada").value("trips", 8).value("at", "2026-01-01T12:00:00Z");
+    session.merge(&client.update(update).await.expect("updated").session());
     let levels = [
         Consistency::Linearizable,
         Consistency::Session(session.clone()),

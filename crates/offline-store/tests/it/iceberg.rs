@@ -319,14 +319,14 @@ async fn a_new_feature_gets_a_new_field_id_and_schema() {
     new.evolve_schema(&after).await.expect("a column more");
     assert_eq!(new.publish_iceberg().await.expect("published"), Some(2));
     let document = assert_published(&reader, &mut new).await;
-    assert_eq!(document["current-schema-id"], 2);
+    assert_eq!(document["current-schema-id"], 3);
     assert_eq!(document["snapshots"].as_array().map(Vec::len), Some(1), "no file came");
 
     // A writer that does not know the feature yet still works, and does not remove it.
     append_one(&mut old, &before, 2).await;
     assert_eq!(old.publish_iceberg().await.expect("published"), Some(3));
     let document = assert_published(&reader, &mut new).await;
-    assert_eq!(document["current-schema-id"], 2);
+    assert_eq!(document["current-schema-id"], 3);
     let ids = |schema: usize| {
         let fields = document["schemas"][schema]["fields"].as_array().expect("fields").clone();
         let pairs = fields.into_iter().map(|field| (field["name"].to_string(), field["id"].as_i64()));
@@ -435,7 +435,7 @@ async fn columns_and_partition_fields_have_unique_names_and_ids() {
     let fields = document["schemas"][0]["fields"].as_array().expect("fields");
     let ids = fields.iter().flat_map(|field| [&field["id"], &field["type"]["element-id"]]).filter_map(Value::as_i64);
     let ids: Vec<i64> = ids.collect();
-    assert_eq!(ids.iter().collect::<BTreeSet<_>>().len(), 16 + 4 + 1);
+    assert_eq!(ids.iter().collect::<BTreeSet<_>>().len(), 17 + 4 + 1);
     assert!(document["last-column-id"].as_i64() >= ids.into_iter().max());
     let one = &reader.avro(document["snapshots"][0]["manifest-list"].as_str().expect("a list")).await[0];
     let entry = &reader.avro(text(&one["manifest_path"])).await[0];

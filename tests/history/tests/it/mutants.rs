@@ -35,7 +35,7 @@ fn reads_of(operations: &Operations, level: Level) -> Vec<&Read> {
 
 fn put_value(write: &Write) -> Option<String> {
     match &write.call.change {
-        Change::Put { value } | Change::Update { value } => Some(value.clone()),
+        Change::Put { value } | Change::Update { value } | Change::Patch { value } => Some(value.clone()),
         Change::ExpiredPut { .. } | Change::SoftDelete | Change::HardDelete => None,
     }
 }

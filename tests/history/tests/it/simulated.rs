@@ -65,7 +65,7 @@ fn apply(state: &mut State, write: &WriteCall) -> bool {
         Change::HardDelete if is_older && is_live => return false,
         Change::HardDelete => drop(state.remove(&write.key)),
         _ if is_older => {}
-        Change::Put { value } | Change::Update { value } => {
+        Change::Put { value } | Change::Update { value } | Change::Patch { value } => {
             drop(state.insert(write.key.clone(), (write.event_time, Some(value.clone()))))
         }
         Change::SoftDelete | Change::ExpiredPut { .. } => {
@@ -167,7 +167,9 @@ impl System {
         };
         // Puts sometimes have equal event times; deletes never share theirs.
         let event_time = match change {
-            Change::Put { .. } | Change::Update { .. } => (id / 4 * 8 + self.rng.below(12) * 4) as i64,
+            Change::Put { .. } | Change::Update { .. } | Change::Patch { .. } => {
+                (id / 4 * 8 + self.rng.below(12) * 4) as i64
+            }
             Change::SoftDelete | Change::HardDelete | Change::ExpiredPut { .. } => (id * 8 + 1) as i64,
         };
         WriteCall { key, change, event_time, write_id: format!("w{id}") }

@@ -134,7 +134,7 @@ mod tests {
     fn lines_are_parsed_as_puts_and_deletes() {
         let parse = |line| parse(line, &mut Groups { describe: Arc::new(|_| Ok(None)), by_name: HashMap::new() });
         let expected = Put::new("users").value("id", "7").value("tags", vec!["a".to_owned(), "1".to_owned()]);
-        let expected: Write = expected.value("trips", "12.5").into();
+        let expected: Write = expected.value("trips", "12.50").into();
         let whole =
             br#"{"feature_group": "users", "record": {"id": "7", "no": null, "tags": ["a", 1], "trips": 12.50}}"#;
         assert_eq!(parse(whole).expect("a record"), expected);
