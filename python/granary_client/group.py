@@ -11,7 +11,7 @@ from typing import Any, Literal, overload
 
 from . import control, records
 from .consistency import Consistency, Session, to_wire
-from .errors import InvalidRequest
+from .errors import InvalidRequest, RowsRefused
 from .features import get_many, join_tables
 from .frames import check_dicts, check_keys, check_same_keys, frame_columns, is_frame, prepare_put, to_arrow
 from .group_table import TableCalls
@@ -131,6 +131,11 @@ class FeatureGroup(TableCalls):
             result = put(data, write_id=write_id, timeout=timeout)
             return replace(result, views_pending=self._connection.run(are_pending(result.session)))
         options = records.put_options(self._time_zone, ttl, target, merge is not False)
+        if options.merge and isinstance(data, Mapping):
+            try:
+                return self.put([data], merge=merge, ttl=ttl, target=target, write_id=write_id, timeout=timeout)
+            except RowsRefused as error:
+                raise InvalidRequest(error.refused[0].reason) from None
         if options.merge:
             data = self._to_patches(data, merge)
         if isinstance(data, Mapping):
@@ -158,7 +163,6 @@ class FeatureGroup(TableCalls):
 
     def _to_patches(self, data: Any, merge: bool | Sequence[str]) -> Any:
         """Converts the data of a merge to a table, because a dict cannot tell a null from a feature that it leaves out."""
-        data = [data] if isinstance(data, Mapping) else data
         if isinstance(data, (list, tuple)):
             check_same_keys(data)
         elif not is_frame(data):

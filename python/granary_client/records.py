@@ -117,7 +117,7 @@ def delete(
 
     def parse(response: wire.WriteResponse) -> Session:
         if newer := response.newer_event_time:
-            message = f"record {identifier!r} is not deleted, because it has the newer event time {newer}"
+            message = f"record {identifier!r} is not deleted, because it has values with the newer event time {newer}"
             errors.warn(message, errors.NotDeletedWarning)
         return _session(response)
 

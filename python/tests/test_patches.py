@@ -163,7 +163,13 @@ def test_a_put_that_is_older_than_a_hard_delete_counts_from_its_write(
 
 def test_only_a_group_with_a_horizon_takes_rows_from_the_future(group: granary.FeatureGroup) -> None:
     row = {"id": "x", "at": now() + HOUR, "a": 1, "b": 2, "c": 3}
-    for write in (lambda: group.put(row), lambda: group.load(pa.Table.from_pylist([row]))):
+    writes: list[Callable[[], object]] = [
+        lambda: group.put(row),
+        lambda: group.put(row, merge=True),
+        lambda: group.load(pa.Table.from_pylist([row])),
+        lambda: group.delete("x", now() + HOUR, hard=True),
+    ]
+    for write in writes:
         with pytest.raises(granary.InvalidRequest, match="granary_horizon"):
             write()
     with pytest.raises(granary.InvalidRequest, match="such as 12h"):
@@ -173,6 +179,21 @@ def test_only_a_group_with_a_horizon_takes_rows_from_the_future(group: granary.F
     with pytest.warns(granary.NotDeletedWarning):
         group.delete("x", now())
     assert group.get("x") == row
+
+
+def test_a_record_keeps_its_event_time_while_any_feature_lives(store: granary.DevStore, group: granary.FeatureGroup) -> None:
+    group.put({"id": "x", "at": START, "a": 1})
+    group.update("x", {"at": START + DAY, "b": 2}, ttl=HOUR)
+    assert group.scan().dicts() == [group.get("x")] == [{"id": "x", "at": START + DAY, "a": 1, "b": None, "c": None}]
+    rows = store.training_set(pa.table({"id": ["x"], "cut": [now()]}), [f"{group.name}:at", f"{group.name}:b"], cut_off="cut")
+    assert rows.select(["at", "b"]).to_pylist() == [{"at": START + DAY, "b": None}]
+
+
+@pytest.mark.filterwarnings("error")
+def test_a_delete_of_a_deleted_record_gets_no_warning(group: granary.FeatureGroup) -> None:
+    for at in (START + DAY, START):
+        group.delete("x", at)
+    assert group.get("x") is None
 
 
 def test_a_read_at_an_earlier_time_gets_no_later_value(store: granary.DevStore, group: granary.FeatureGroup) -> None:

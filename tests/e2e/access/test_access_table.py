@@ -133,7 +133,7 @@ GRPC = {
     **dict.fromkeys(
         """Heartbeat Propose ReadCatalogVersion Assign AppendEntries CoalescedHeartbeat Vote PreVote TransferLeader
         VerifyLeader ProbeLeader InstallSnapshot SnapshotProgress FetchSnapshot ReportLogProgress Write Read ReadShards
-        List ReadIndex ReadSegments ReadEvents Acknowledge StateDigests Scrub BatchCommands Erase RemoveTraces
+        List ReadIndex ReadSegments ReadEvents TakeFlushRequest Acknowledge StateDigests Scrub BatchCommands Erase RemoveTraces
         ChangeSource ReadServedSample ForgetServedSample ReportWarehouse ReportProcess Views/Call Shard/Load
         Backup/Poll ReadLog ReadBase CallLeader ReportUsage UsageLedger/GetUsage ReadDailyUsage""".split(), (PEER, {})),
 }

@@ -92,7 +92,7 @@ def refusal(client, method, status="PERMISSION_DENIED", /, **request):
 def trained(cluster, group, id=1, at=None):
     """The salary in a training set."""
     join = {"spine_sql": f"SELECT {id} AS id, '{at or from_now(2)}' AS cut", "cut_off_column": "cut",
-            "joins": [{"feature_group": group, "spine_key_column": "id", "features": ["salary"]}]}
+            "joins": [{"feature_group": group, "spine_key_column": "id", "feature_names": ["salary"]}]}
     batches = cluster.hana.stream("PointInTimeJoin", [join])
     table = pa.concat_tables(pa.ipc.open_stream(base64.b64decode(it["ipc"])).read_all() for it in batches if "ipc" in it)
     return table.column(table.num_columns - 1)[0].as_py()

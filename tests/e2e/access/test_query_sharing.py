@@ -301,7 +301,9 @@ def test_a_wide_cube_of_small_keys_counts_every_row(cluster):
 
 def test_an_aggregate_without_groups_leaves_memory_for_its_result(cluster):
     sql = f"SELECT string_agg(s, '') IS NULL FROM {TEXTS.format(34000)}"
-    assert re.search("operation=aggregate|AggregateStream", refusal(cluster.root, sql=sql))
+    # Either the result or the state is the first to exceed the limit.
+    status, message = cluster.root.outcome("Sql", sql=sql)
+    assert {"INVALID_ARGUMENT": "operation=aggregate", "RESOURCE_EXHAUSTED": "AggregateStream"}[status] in message
     sql = f"SELECT array_agg(s) IS NULL FROM {TEXTS.format(100000)}"
     assert "AggregateStream" in refusal(cluster.root, sql=sql)
 

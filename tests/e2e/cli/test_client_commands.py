@@ -211,7 +211,7 @@ def test_an_update_keeps_the_other_values(cli, server):
     cli.piped("update", "drivers", "d", "a=1", code=3)
     cli.piped("put", "drivers", "user_id=d", f"at={TIME}", "a=1", "b=2", "c=3")
     cli.piped("update", "drivers", "d", "a=4", "--null", "b")
-    cli.piped("update", "drivers", "d", "a=5", "at=2025-01-01T00:00:00Z", code=8)
+    assert not server.granary("update", "drivers", "d", "a=5", "at=2025-01-01T00:00:00Z")["became_online"]
     assert server.granary("get", "drivers", "d", "--features", "a,b,c")["record"] == {"a": "4", "c": "3"}
 
 

@@ -12,8 +12,7 @@ import pytest
 from reflected import Reflected
 
 T1, T2 = "2024-01-01T00:00:00Z", "2024-01-02T00:00:00Z"
-INVALID, NOT_FOUND, ABORTED = (
-    grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.NOT_FOUND, grpc.StatusCode.ABORTED)
+INVALID, NOT_FOUND = grpc.StatusCode.INVALID_ARGUMENT, grpc.StatusCode.NOT_FOUND
 
 
 @pytest.fixture
@@ -58,8 +57,9 @@ def test_an_update_changes_what_it_names(call, group):
     call("PutRecord", feature_group=group, record=features(id="1", at=T2, n=1, s="kept"))
     call("UpdateRecord", **update, features=features(n=2))
     found = call("GetRecord", **update)
-    assert record(found) == {"id": "1", "at": T2, "n": "2", "s": "kept"}
-    assert refused(call, "UpdateRecord", **update, features=features(n=3, at=T1)) == ABORTED
+    written = record(found)["at"]
+    assert record(found) == {"id": "1", "at": written, "n": "2", "s": "kept"} and written > T2
+    assert call("UpdateRecord", **update, features=features(n=3, at=T1))["newerEventTime"] == written
     for wrong in ([], features(unknown="x"), features(n="many"), features(id="2"), features(id="1")):
         assert refused(call, "UpdateRecord", **update, features=wrong) == INVALID, wrong
     assert refused(call, "UpdateRecord", **{**update, "feature_group": "nobody"}, features=features(n=2)) == NOT_FOUND
@@ -199,7 +199,7 @@ def test_event_times_in_a_wrong_unit_do_not_block_a_record(call, server, group):
     put = lambda at: call("PutRecord", feature_group=group, record=features(id="1", at=at))
     code, why = refusal(call, "PutRecord", feature_group=group, record=features(id="1", at="2113-01-31T08:30:00Z"))
     assert code == INVALID and "2113-01-31T08:30:00Z" in why and "too far in the future" in why
-    ahead = f"{datetime.date.today().year + 9}-01-01T00:00:00Z"
+    ahead = f"{datetime.datetime.now(datetime.UTC) + datetime.timedelta(minutes=10):%Y-%m-%dT%H:%M:%SZ}"
     assert put(ahead)["becameOnline"]
     blocked = put(T1)
     assert (blocked.get("becameOnline"), blocked["newerEventTime"]) == (None, ahead)

@@ -214,7 +214,7 @@ def test_a_replay_keeps_the_corrections_that_are_written_meanwhile(granary, brok
     name, records, client = f"raced_{command}", range(100), cluster.router.client(cluster.admin)
     write = lambda rows: granary.run(command, *([name] if command == "load" else [f"--group={name}"]), lines(tmp_path / "rows.jsonl", rows))
     reject_for_replay(granary, broker, name, len(records))
-    write({"id": key, "at": "2030-01-01T00:00:00Z", "n": 2} for key in records[::2])
+    write({"id": key, "at": "2025-01-01T00:00:00Z", "n": 2} for key in records[::2])
     granary.run("quota", "set", f"--principal=source:{name}_in", "--writes-per-second=10")
     client.call("ReplaySource", name=f"{name}_in")
     wait_until(lambda: any(it["record"]["n"] == "0" for it in granary.run("scan", name)), PATIENCE, "the first write of the replay")

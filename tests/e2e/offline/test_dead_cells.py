@@ -61,7 +61,7 @@ def test_space_comes_back_and_nothing_forgotten_is_served(tmp_path):
         server.granary("feature-group", "revert", "users", "--written-between", since, until, "--apply")
         get = lambda user: runtime.get_record(FeatureGroupName="users", RecordIdentifierValueAsString=str(user))
         served = [user for user in ["soft", "online-only", "hard", "new", "reverted", *range(20)] if get(user).get("Record")]
-        assert served == ["hard", "new", "reverted"]
+        assert served == ["new", "reverted"]
 
         server.granary("offline", "retention", "users", "1h")
         wait_until(lambda: not server.rows("sql", 'SELECT 1 FROM "users$raw" LIMIT 1'), 60, "the retention")

@@ -324,7 +324,7 @@ def test_another_process_ends_the_jobs_of_a_process_that_was_killed(cluster, nam
     late = records_with(cluster, loaded, None, 106)[::-1]
     (tmp_path / "correction.csv").write_text(rows([late[1]], 7))
     corrected, corrected_since = [late[3], late[2], late[1]], now()
-    cluster.history.granary("load", loaded, tmp_path / "correction.csv")
+    cluster.history.granary("load", loaded, tmp_path / "correction.csv", "--no-online")
     cluster.good.granary("put", loaded, f"id={late[2]}", f"at={TIME}", "trips=8")
     cluster.good.granary("delete", loaded, str(late[3]), "--event-time=2024-01-27T00:00:00Z", "--hard")
     corrected_until = now()

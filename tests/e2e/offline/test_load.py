@@ -110,7 +110,7 @@ def test_a_load_is_made_once_and_read_by_other_engines(server, name, tmp_path):
     create(server.client("sagemaker"), name)
     times = [f"2024-01-0{day}T08:00:00Z" for day in (1, 2, 2)]
     file = write(tmp_path / "rows.parquet", user_id=["b", "a", "a"], event_time=times, trips=[1, 2, 3])
-    assert server.granary("load", name, tmp_path)["files"] == 2
+    assert server.granary("load", name, tmp_path, "--no-online")["files"] == 2
     assert server.granary("load", name, file.rename(tmp_path / "renamed.parquet"))["already_loaded"]
     assert server.run("load", name, tmp_path, "--online").returncode == 5
     books = Books(server, name)
@@ -136,8 +136,8 @@ def test_a_load_that_is_killed_after_its_commit_is_completed_by_the_next(server,
     server.output("put", name, f"id={late}", "at=2024-01-08T00:00:00Z", "n=-3")
     other = write(tmp_path / "other.parquet", id=["new"], at=[TIME], n=[-1])
     assert server.run("load", name, other, "--online", "--id=one").returncode == 5
-    assert server.run("load", name, file).returncode == 5
-    assert server.granary("load", name, tmp_path, "--online")["online_records"] == 1_001
+    assert server.run("load", name, file, "--no-online").returncode == 5
+    assert server.granary("load", name, tmp_path)["online_records"] == 1_001
     assert counts(server, name) == (2_002, 2_002, 1)
     assert served(server, name, 1_000) == {f"r{record}": 1_000 + record for record in range(1_000)} | {late: -3}
     assert value(server, name, late) == -3, "the correction wins over the row"
@@ -256,20 +256,20 @@ def test_concurrent_loads_of_one_file_add_its_rows_once(server, name, tmp_path):
     create_group(server, name)
     file = versions(tmp_path / "rows.parquet", 5_000, 2)
     with concurrent.futures.ThreadPoolExecutor() as threads:
-        results = list(threads.map(lambda _: server.granary("load", name, file), range(2)))
+        results = list(threads.map(lambda _: server.granary("load", name, file, "--no-online"), range(2)))
     assert sorted(result["rows"] for result in results) == [0, 10_000] and counts(server, name)[0] == 10_000
 
 
-@pytest.mark.parametrize("online", [[], ["--online"]])
-def test_sagemakers_query_picks_the_row_that_joins_pick(server, name, tmp_path, online):
+@pytest.mark.parametrize("options", [["--no-online"], []])
+def test_sagemakers_query_picks_the_row_that_joins_pick(server, name, tmp_path, options):
     """Ties within a batch, between batches and files, and with the loads and puts before and after."""
     create_group(server, name)
     put = lambda record, n: server.granary("put", name, f"id={record}", f"at={TIME}", f"n={n}")
     rows = lambda file, ids, first: write(tmp_path / file, id=ids, at=[TIME] * len(ids), n=range(first, first + len(ids)))
     put("put-before", 0)
-    server.granary("load", name, rows("earlier.parquet", ["load-before"], 1), *online)
+    server.granary("load", name, rows("earlier.parquet", ["load-before"], 1), *options)
     files = rows("1.parquet", ["many", "files"] * 10_000, 10), rows("2.parquet", ["files", "put-before", "load-before", "put-after"], 30_000)
-    server.granary("load", name, *files, *online)
+    server.granary("load", name, *files, *options)
     put("put-after", 2)
     expected = {"many": 20_008, "files": 30_000, "put-before": 30_001, "load-before": 30_002, "put-after": 2}
     assert {record: value(server, name, record) for record in expected} == expected
@@ -277,7 +277,7 @@ def test_sagemakers_query_picks_the_row_that_joins_pick(server, name, tmp_path, 
         ranked = f'SELECT id, n, rank() OVER (PARTITION BY id ORDER BY at DESC, {order}) AS place FROM "{name}"'
         assert sorted((row["id"], row["n"]) for row in server.rows("sql", f"SELECT * FROM ({ranked}) WHERE place = 1")) == sorted(expected.items())
     assert server.rows("sql", f'SELECT n FROM "{name}" WHERE api_invocation_time <> write_time') == []
-    if online:
+    if not options:
         assert {record: int(server.granary("get", name, record)["record"]["n"]) for record in expected} == expected
 
 

@@ -31,7 +31,7 @@ def create_group(server, name, *more):
 
 def load(server, name, directory, n, at="2024-01-01T00:00:00Z", ids="ab"):
     pq.write_table(pa.table({"id": list(ids), "at": [at] * len(ids), "n": [n] * len(ids)}), directory / "rows.parquet")
-    server.granary("load", name, directory / "rows.parquet")
+    server.granary("load", name, directory / "rows.parquet", "--no-online")
 
 
 def import_file(server, name, file, **columns):

@@ -130,7 +130,7 @@ def test_an_outage_is_reported_and_loses_nothing(store, lake):
             sentence = f"{store.outage_says}[^:]+: address={store.endpoint}"
             (problem,) = lake.status()["problems"]
             assert re.fullmatch(sentence, problem["problem"])
-            for command in (["sql", 'SELECT * FROM "s3-outage"'], ["offline", "optimize", "s3-outage"], ["backup", "status"]):
+            for command in (["sql", 'SELECT * FROM "s3-outage"', "--no-wait"], ["offline", "optimize", "s3-outage"], ["backup", "status"]):
                 failed = lake.run(*command)
                 assert failed.returncode == 4 and re.search(f'"(job [^:]+: )?{sentence}"', failed.stderr), failed.stderr
         else:

@@ -479,7 +479,7 @@ async fn every_write_refuses_event_times_beyond_the_horizon() {
     }
     refused.sort_unstable();
     assert_eq!(refused, [1, 2]);
-    client.delete_record(delete(v1::DeletionMode::Hard)).await.expect("it keeps nothing away");
+    check(status_of(client.delete_record(delete(v1::DeletionMode::Hard)).await));
 }
 
 #[tokio::test]

@@ -36,7 +36,7 @@ pub(crate) struct SqlArgs {
     /// A SELECT, or @FILE to read it from a file, @- from standard input [default: a shell, or the statements of a
     /// pipe]
     sql: Option<String>,
-    /// First wait until the offline store has all writes that were acknowledged before (the default)
+    /// First wait for the acknowledged writes of all groups, and not only of those that the statement reads
     #[arg(long, overrides_with = "no_wait")]
     wait: bool,
     /// Read the offline store as it is
@@ -81,8 +81,8 @@ impl Runner<'_> {
     async fn execute(&self, sql: &str) -> anyhow::Result<()> {
         let Self { context, args, config, global } = self;
         let start = async || {
-            if args.wait || !args.no_wait {
-                wait_for_offline(context, sql, global.timeout).await?;
+            if !args.no_wait {
+                wait_for_offline(context, if args.wait { "" } else { sql }, global.timeout).await?;
             }
             Ok((context.client.query.clone().sql(SqlRequest { sql: sql.to_owned(), no_wait: true }).await, None))
         };

@@ -77,7 +77,11 @@ impl Change<'_> {
             (WriteKind::HardDelete, ..) if newer.is_some() => return Err(Refusal(Status::StaleHardDelete, newer)),
             (WriteKind::HardDelete, ..) => self.effect(Some(old.delete(version))),
             _ if !old.cell.accepts(&version) && !is_planted(Mutant::ForgetsEventTime) => {
-                Effect { newer, ..self.effect(None) }
+                // A delete leaves nothing in place if a newer one has ended the record.
+                Effect {
+                    newer: newer.filter(|_| write.kind == WriteKind::Put || old.row().is_some()),
+                    ..self.effect(None)
+                }
             }
             (WriteKind::SoftDelete, ..) => {
                 let status = if newer.is_some() { Status::Superseded } else { Status::Applied };

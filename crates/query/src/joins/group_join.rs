@@ -13,7 +13,7 @@ use granary_types::{EventTime, supersedes};
 
 use super::candidates::Newest;
 use super::event::{Event, Operation, Source};
-use super::feature_classes::FeatureClasses;
+use super::feature_classes::{FeatureClasses, JoinedClass};
 use super::hidden_events::HiddenEvents;
 use super::lookups::{Lookups, VisibleEvent};
 use super::spine::column_indexes;
@@ -84,7 +84,7 @@ impl<'a> GroupJoin<'a> {
     /// # Errors
     /// `Undecidable`, also if another share of the history has a newer event. The coordinator then scans the history itself.
     pub(super) fn into_winners(self) -> Result<Vec<RecordBatch>, Error> {
-        let (_, newest) = self.classes.finish(&self.lookups).next().expect("there is a class")?;
+        let newest = self.classes.finish(&self.lookups)?.remove(0).newest;
         check_ties(self.spec, &self.lookups, &newest)?;
         Ok(newest.batches)
     }
@@ -97,19 +97,22 @@ impl<'a> GroupJoin<'a> {
         check_updates(self.spec, &self.lookups)?;
         let columns = vec![(0, Vec::new()); self.schema.fields().len()];
         let mut joined = JoinedFeatures { columns, rows: Vec::new(), oldest_event_us: i64::MAX };
-        for class in self.classes.finish(&self.lookups) {
-            let (features, newest) = class?;
-            check_invariants(&self.hidden, &newest);
-            check_retention(self.spec, &self.hidden, &newest)?;
-            check_ties(self.spec, &self.lookups, &newest)?;
-            for (index, feature) in features.into_iter().enumerate() {
+        let classes = self.classes.finish(&self.lookups)?;
+        let has_value = |newest: &Newest, lookup: usize| {
+            newest.of(lookup).is_some_and(|it| is_served(self.spec, &it.event, self.lookups.cut_off(lookup)))
+        };
+        for JoinedClass { features, is_of_record, newest } in &classes {
+            check_invariants(&self.hidden, newest);
+            check_retention(self.spec, &self.hidden, newest)?;
+            check_ties(self.spec, &self.lookups, newest)?;
+            for (index, feature) in features.iter().copied().enumerate() {
                 let arrays = newest.batches.iter().map(|batch| Arc::clone(batch.column(index)));
                 let null = new_null_array(self.schema.field(feature).data_type(), 1);
                 joined.columns[feature] = (joined.rows.len(), arrays.chain([null]).collect());
             }
             let mut record = |lookup: usize| {
-                let found =
-                    newest.of(lookup).filter(|it| is_served(self.spec, &it.event, self.lookups.cut_off(lookup)))?;
+                let exists = || classes.iter().any(|class| has_value(&class.newest, lookup));
+                let found = newest.of(lookup).filter(|_| has_value(newest, lookup) || *is_of_record && exists())?;
                 joined.oldest_event_us = joined.oldest_event_us.min(found.event.version.event_time.micros());
                 Some((found.batch as usize, found.row as usize))
             };

@@ -475,7 +475,8 @@ impl<'a> FeatureColumnsBuilder<'a> {
         time: ReadTime,
         tensor: Option<&mut TensorBuilder>,
     ) -> Result<(EntityStatus, Option<EventTime>), Error> {
-        let (status, event_time, served) = served_row(found, self.selection.look_back_seconds, time)?;
+        let (status, event_time, served) =
+            served_row(found, &self.selection.projection.group, self.selection.look_back_seconds, time)?;
         let merged;
         let row = match (&self.selection.defaults, served.as_deref().map(RowView::open).transpose()?) {
             (Some(defaults), None) => Some(RowView::open(&defaults.row)?),

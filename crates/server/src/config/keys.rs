@@ -188,7 +188,7 @@ keys! {
         event_time_ahead_max: Duration = router().event_time_ahead_max =>
             "How far ahead of the router's clock an event time may be, unless the group's tag `granary_horizon` allows \
              more. Writes beyond it are refused, because until their time no other write could replace the record's \
-             values. A hard delete may have any event time.",
+             values.",
         feature_groups_max: u32 = router().feature_groups_max =>
             "Number of feature groups from which on the router refuses to create another; 0 sets no limit except the \
              catalog's size of 32 MiB. Each router applies its own setting.",

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use granary_proto::internal::RowResult;
 use granary_proto::internal::row_result::Status;
 use granary_row::PatchedRow;
-use granary_types::{Error, EventTime};
+use granary_types::{Error, EventTime, FeatureGroup};
 
 /// The result of reading an entity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -33,6 +33,7 @@ pub(super) enum ReadTime {
 /// `Invalid` if the online store no longer has these values.
 pub(super) fn served_row(
     found: &RowResult,
+    group: &FeatureGroup,
     look_back_seconds: Option<u64>,
     time: ReadTime,
 ) -> Result<(EntityStatus, Option<EventTime>, Option<Bytes>), Error> {
@@ -45,7 +46,11 @@ pub(super) fn served_row(
     }
     let (put_time, patches) = found.events()?;
     let values = PatchedRow { put_time, patches: &patches, row: &found.row };
-    let row = if found.expired { None } else { values.served(look_back_seconds, nanos, |_| false)? };
+    let row = if found.expired {
+        None
+    } else {
+        values.served(look_back_seconds, nanos, |it| group.is_key_or_event_time(it))?
+    };
     Ok((if row.is_some() { EntityStatus::Found } else { EntityStatus::Expired }, Some(values.event_time()), row))
 }
 
