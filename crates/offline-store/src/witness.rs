@@ -25,8 +25,6 @@ const TRANSACTION: &str = "granary.changedAt";
 const ROWS_TRANSACTION: &str = "granary.log.rowsChangedAt";
 /// The application transaction that is 1 if another program has made a commit since that time.
 const UNWITNESSED: &str = "granary.log.unwitnessed";
-/// The application transaction with the last time at which Granary has made a commit directly after another program's commit.
-const OTHER_WRITER_SEEN: &str = "granary.log.otherWriterSeenAt";
 
 /// A [`TableWitness`] as an object in the warehouse.
 #[derive(Debug, Serialize, Deserialize)]
@@ -101,24 +99,7 @@ impl OfflineTable {
             return Ok(Vec::new());
         }
         let is_witnessed = actions.iter().any(|action| matches!(action, Action::Txn(it) if it.app_id == TRANSACTION));
-        let unwitnessed = Transaction::new(UNWITNESSED, i64::from(!is_witnessed));
-        let seen = self.other_writer_seen_at_us().await?.map(|seen_us| Transaction::new(OTHER_WRITER_SEEN, seen_us));
-        Ok([unwitnessed].into_iter().chain(seen).map(Action::Txn).collect())
-    }
-
-    /// When Granary has first seen the last commit of another program, in microseconds since the Unix epoch. The time rises with each
-    /// such commit. `None` if all commits up to the loaded version are Granary's.
-    ///
-    /// # Errors
-    /// [`Error::Table`].
-    pub fn other_writer_seen_at_us(&self) -> BoxFuture<'_, Result<Option<i64>, Error>> {
-        Box::pin(async move {
-            let recorded = self.transaction_version(OTHER_WRITER_SEEN).await?;
-            if self.is_own_commit().await? {
-                return Ok(recorded);
-            }
-            Ok(Some(self.warehouse.runtime().now_micros().max(recorded.unwrap_or(0) + 1)))
-        })
+        Ok(vec![Action::Txn(Transaction::new(UNWITNESSED, i64::from(!is_witnessed)))])
     }
 
     async fn has_unwitnessed_commit(&self) -> Result<bool, Error> {

@@ -37,7 +37,7 @@ def get(*features, **more):
 
 
 # Not expired yet, and no further ahead than event times may be.
-THEN, LATER = "2024-01-31T08:30:00", f"{datetime.date.today().year + 5}-01-31 08:30:00+00:00"
+THEN, LATER = "2024-01-31T08:30:00", f"{datetime.datetime.now(datetime.UTC):%Y-%m-%d %H:%M:%S}+00:00"
 STATS = [f"driver_stats:{feature}" for feature in VIEWS["driver_stats"][2]]
 RECORDS = [
     write("driver_stats", driver_id=[1, 2], conv_rate=[0.1, None], acc_rate=[0.1, 1e300], trips=[7, None], grade=[-3, 4],

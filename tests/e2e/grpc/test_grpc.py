@@ -59,7 +59,8 @@ def test_an_update_changes_what_it_names(call, group):
     found = call("GetRecord", **update)
     written = record(found)["at"]
     assert record(found) == {"id": "1", "at": written, "n": "2", "s": "kept"} and written > T2
-    assert call("UpdateRecord", **update, features=features(n=3, at=T1))["newerEventTime"] == written
+    newer = call("UpdateRecord", **update, features=features(n=3, at=T1))["newerEventTime"]
+    assert datetime.datetime.fromisoformat(newer) == datetime.datetime.fromisoformat(written)
     for wrong in ([], features(unknown="x"), features(n="many"), features(id="2"), features(id="1")):
         assert refused(call, "UpdateRecord", **update, features=wrong) == INVALID, wrong
     assert refused(call, "UpdateRecord", **{**update, "feature_group": "nobody"}, features=features(n=2)) == NOT_FOUND

@@ -224,7 +224,7 @@ impl History {
                 }
             }
             let written = plan.markers.len();
-            for index in indexes.clone().filter(|index| self.is_taken_back(&self.events[*index])) {
+            for index in indexes.filter(|index| self.is_taken_back(&self.events[*index])) {
                 let (event, is_marked) = (&self.events[index], self.marked.contains(&self.events[index].version));
                 plan.selected_events += u64::from(event.is_selected);
                 plan.reverted_events += u64::from(event.is_selected && is_marked);

@@ -35,10 +35,12 @@ pub(super) struct SealingStore {
 
 const READ_COMMITS_BYTES: u64 = 16 << 20;
 
+type CommitCache = Cache<(u64, Path), (ObjectMeta, Bytes), BySize>;
+
 /// The commits that the tables of a warehouse have read last. Clones share them.
 #[derive(Debug, Clone)]
 pub(super) struct ReadCommits {
-    by_epoch: Arc<Cache<(u64, Path), (ObjectMeta, Bytes), BySize>>,
+    by_epoch: Arc<CommitCache>,
     epochs: Arc<AtomicU64>,
 }
 

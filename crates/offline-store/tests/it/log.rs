@@ -132,30 +132,6 @@ async fn a_restore_from_before_a_delete_of_another_program_is_a_loss() {
 }
 
 #[tokio::test]
-async fn the_commit_of_another_program_must_stay_known_whichever_commit_follows() {
-    let (warehouse, _) = warehouse_with(Settings::default()).await;
-    let mut table = warehouse.table(&group()).await.expect("a table");
-    flush(&mut table, 0).await;
-    import_files(&mut table, &mut RejectedFiles::default()).await;
-    let mut last_seen = table.other_writer_seen_at_us().await.expect("a time");
-    assert_eq!(last_seen, None);
-    for is_witnessed in [true, false] {
-        set_property(&mut table, "owner", Some("another program")).await;
-        if is_witnessed {
-            table.witness_restore().await.expect("a commit");
-        } else {
-            flush(&mut table, 2).await;
-            table.refresh().await.expect("that commit");
-        }
-        let seen = table.other_writer_seen_at_us().await.expect("a time");
-        assert!(seen > last_seen);
-        import_files(&mut table, &mut RejectedFiles::default()).await;
-        assert_eq!(table.other_writer_seen_at_us().await.expect("a time"), seen);
-        last_seen = seen;
-    }
-}
-
-#[tokio::test]
 async fn files_whose_import_a_restore_has_taken_back_are_announced() {
     let (warehouse, _) = warehouse_with(Settings::default()).await;
     let mut table = warehouse.table(&group()).await.expect("a table");

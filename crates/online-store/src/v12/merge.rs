@@ -69,8 +69,11 @@ impl ShardStore {
     }
 }
 
-/// The record's row at the router's time, and its event time and time to live.
-fn present(stored: &StoredCell, now_nanos: u64) -> Result<Option<(Bytes, (EventTime, Option<u64>))>, Refusal> {
+/// A row, and its event time and time to live.
+type Present = (Bytes, (EventTime, Option<u64>));
+
+/// The record at the router's time.
+fn present(stored: &StoredCell, now_nanos: u64) -> Result<Option<Present>, Refusal> {
     let Some(values) = stored.values() else { return Ok(None) };
     // The newest patch has the key.
     let is_newest = |feature| values.patches.last().is_some_and(|patch| patch.features.contains(&feature));

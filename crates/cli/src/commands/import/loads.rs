@@ -50,7 +50,7 @@ fn files_of(source: &Source) -> Result<String, String> {
 }
 
 fn command(group: &Group<'_>, source: &Source, files: &str) -> String {
-    let (name, online) = (shell_word(&group.view.name), if group.view.online { " --online" } else { "" });
+    let (name, online) = (shell_word(&group.view.name), if group.view.online { "" } else { " --no-online" });
     // Feast takes a time without a zone as UTC.
     let mut lines = vec![format!("granary load {name} {files}{online} --time-zone UTC \"$@\"")];
     let time = column_of(source, &source.timestamp_field);
