@@ -181,11 +181,15 @@ def test_only_a_group_with_a_horizon_takes_rows_from_the_future(group: granary.F
     assert group.get("x") == row
 
 
-def test_a_record_keeps_its_event_time_while_any_feature_lives(store: granary.DevStore, group: granary.FeatureGroup) -> None:
+def test_a_record_keeps_its_event_time_while_any_feature_lives(
+    store: granary.DevStore, group: granary.FeatureGroup
+) -> None:
     group.put({"id": "x", "at": START, "a": 1})
     group.update("x", {"at": START + DAY, "b": 2}, ttl=HOUR)
     assert group.scan().dicts() == [group.get("x")] == [{"id": "x", "at": START + DAY, "a": 1, "b": None, "c": None}]
-    rows = store.training_set(pa.table({"id": ["x"], "cut": [now()]}), [f"{group.name}:at", f"{group.name}:b"], cut_off="cut")
+    rows = store.training_set(
+        pa.table({"id": ["x"], "cut": [now()]}), [f"{group.name}:at", f"{group.name}:b"], cut_off="cut"
+    )
     assert rows.select(["at", "b"]).to_pylist() == [{"at": START + DAY, "b": None}]
 
 

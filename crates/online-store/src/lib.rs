@@ -30,6 +30,7 @@ mod storage;
 mod store;
 mod ttl;
 mod v12;
+mod v12_merge;
 
 pub use change_log::{ChangeLogStatus, OpenSegment, Pressure, decode_segment};
 pub use checkpointer::Progress;

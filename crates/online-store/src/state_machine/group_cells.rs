@@ -10,7 +10,7 @@ use granary_proto::internal::{GroupCells, LoadPiece, RecentMaximum};
 use granary_types::{EventTime, FeatureGroupId, Version, WriteStamp};
 
 use crate::storage::cell::{self, StoredCell};
-use crate::v12::conditions;
+use crate::v12;
 
 const DAY_SECONDS: u64 = 86_400;
 
@@ -75,7 +75,7 @@ impl CellsByGroup {
             let group = self.of(FeatureGroupId(old.feature_group));
             (group.watermark, group.watermark_nanos) =
                 (group.watermark, group.watermark_nanos).max((old.watermark, old.watermark_nanos));
-            conditions::inherit(group, old);
+            v12::inherit(group, old);
             group.online_only_watermark = group.online_only_watermark.max(old.online_only_watermark);
             group.forgotten_stamp = group.forgotten_stamp.max(old.forgotten_stamp);
             group.forgotten_time = group.forgotten_time.max(old.forgotten_time);
@@ -97,7 +97,7 @@ impl CellsByGroup {
         if dead.is_online_only {
             group.online_only_watermark = group.online_only_watermark.max(time.map(EventTime::seconds));
         }
-        conditions::note_forgotten(group, dead);
+        v12::note_forgotten(group, dead);
     }
 
     /// Makes the loads that a hard delete may outrank look for it in the history.

@@ -18,7 +18,7 @@ use crate::Error;
 use crate::storage::cell::{self, StoredCell};
 use crate::storage::sstable::reader::LastBlock;
 use crate::ttl::is_expired;
-use crate::v12::conditions;
+use crate::v12;
 
 /// Checks a piece before it is proposed, because a malformed entry would stop all replicas.
 ///
@@ -105,7 +105,7 @@ impl Apply<'_> {
         let key = cell::key(slot, group, &row.record);
         let stored = self.rows.get_uncached(&key, last_block)?;
         let old = stored.as_ref().map(|stored| StoredCell::decode(&key, stored)).transpose()?;
-        let old = old.or_else(|| (!heeds_all_deletes).then(|| conditions::empty_cell(self.control, group)));
+        let old = old.or_else(|| (!heeds_all_deletes).then(|| v12::empty_cell(self.control.groups.get(group))));
         let old = old.unwrap_or_default();
         let deletes = old.hard_deletes().filter(|delete| heeds_all_deletes || delete.stamp > version.stamp);
         if !deletes.chain(old.put_version()).all(|other| supersedes(&version, &other)) {

@@ -18,7 +18,7 @@ use super::record::{Change, Effect, Refusal, newer_event_time};
 use super::sources::Admission;
 use crate::Error;
 use crate::storage::cell::{self, StoredCell};
-use crate::v12::conditions;
+use crate::v12;
 
 impl Apply<'_> {
     /// `key` is the key of the write's cell.
@@ -29,7 +29,7 @@ impl Apply<'_> {
         key: Bytes,
         budget: u64,
     ) -> Result<WriteOutcome, Error> {
-        let (message, old_form) = conditions::split(message).map_err(|error| self.entry_error(error.message))?;
+        let (message, old_form) = v12::split(message).map_err(|error| self.entry_error(error.message))?;
         let write = convert::write_from_wire(&message).map_err(|error| self.entry_error(error.to_string()))?;
         if let Some(settled) = self.settle(&write, message.source.as_ref(), &key, budget)? {
             return Ok(settled);
@@ -37,7 +37,12 @@ impl Apply<'_> {
         let stored = write.targets.online.then(|| self.rows.get(&key)).transpose()?.flatten();
         let old = stored.as_ref().map(|stored| StoredCell::decode(&key, stored)).transpose()?;
         let failed = match &old_form {
-            Some(old_form) => conditions::failed(self.control, old_form, stored.as_deref(), old.as_ref()),
+            Some(old_form) => v12::failed(
+                (self.control.groups.get(write.group), self.control.last_removal),
+                old_form,
+                stored.as_deref(),
+                old.as_ref(),
+            ),
             None => failed_condition(&message, stored.as_deref()),
         };
         if let Some(refused) = failed {
@@ -51,7 +56,7 @@ impl Apply<'_> {
             stamp = stamp.next(proposed);
         }
         self.control.last_stamp = stamp;
-        let old = old.or_else(|| old_form.as_ref().map(|_| conditions::empty_cell(self.control, write.group)));
+        let old = old.or_else(|| old_form.as_ref().map(|_| v12::empty_cell(self.control.groups.get(write.group))));
         let old = old.unwrap_or_default();
         let write = with_event_time(write, stamp, &old).map_err(|detail| self.entry_error(detail))?;
         let is_checked = old_form.as_ref().is_some_and(|old_form| old_form.kind() == wire::WriteKind::Update);
@@ -75,7 +80,11 @@ impl Apply<'_> {
         let result = outcome(effect.status, 0, stamp.0).with_newer(effect.newer);
         if let Some(old_form) = &old_form {
             effect.merged_stamp = old_form.merged_stamp;
-            conditions::note_write(self.control, old_form, Version { event_time: write.event_time, stamp });
+            v12::note_write(
+                || self.control.groups.of(write.group),
+                old_form,
+                Version { event_time: write.event_time, stamp },
+            );
         }
         if write.targets.offline {
             let (is_new_event, event) = (effect.is_new_event && !is_revert, event_of(message, &write, effect));

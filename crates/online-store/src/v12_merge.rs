@@ -1,4 +1,4 @@
-//! Completes the updates, the puts that keep features and the reverts of cluster version 12 at the leader.
+//! Frozen: completes the updates, the puts that keep features and the reverts of cluster version 12 at the leader.
 //!
 //! The result is a write of the whole row, with the last stamp before the record was read. Apply accepts it only if the
 //! record's cell has not changed after that stamp.
@@ -12,12 +12,12 @@ use granary_row::{Part, RowView, combine};
 use granary_types::ttl::expires_at;
 use granary_types::{EventTime, FeatureOrdinal, Write};
 
-use super::conditions::delete_watermark;
 use crate::state_machine::apply::outcome;
 use crate::state_machine::dedup::KnownId;
 use crate::state_machine::group_cells::watermark_of;
 use crate::state_machine::record::{Refusal, check_len};
 use crate::storage::cell::{self, StoredCell};
+use crate::v12::delete_watermark;
 use crate::{Error, ShardStore};
 
 impl ShardStore {
