@@ -95,6 +95,16 @@ def test_texts_come_back_as_they_were(store: granary.DevStore, users: granary.Fe
     assert users.get(["again0", "again1", "again2"]).arrow()["country"].to_pylist() == ["1.10", "", None]
 
 
+def test_an_integer_may_have_an_exponent_unless_its_digits_are_cut(users: granary.FeatureGroup, tmp_path: Path) -> None:
+    path, line = tmp_path / "rows.jsonl", '{"user_id": "a", "updated": "2024-01-01T00:00:00Z", "trips": %s, "country": 1e3}'
+    path.write_text(line % "1.2E7")
+    users.load(path)
+    assert users.get("a", ["trips", "country"]) == {"trips": 12_000_000, "country": "1e3"}
+    path.write_text(line % "1.23457E+11")
+    with pytest.raises(granary.InvalidRequest, match="trips"):
+        users.load(path)
+
+
 def trips(users: granary.FeatureGroup) -> list[int]:
     return list(users.history("7", wait=False).arrow()["trips"].to_pylist())
 

@@ -80,7 +80,7 @@ def test_freshness_follows_the_events_and_ends_with_the_group(cluster, prometheu
         wait_for_events(count)
         eventually(lambda: prometheus.value(NEWEST) == 1577836800)
     before = int(time.time())
-    assert cluster.put_event("clicks", age=-86400) == 200
+    assert cluster.put_event("clicks", age=-600) == 200
     eventually(lambda: before <= prometheus.value(NEWEST) <= time.time())
     cluster.command("feature-group", "delete", "clicks")
     eventually(lambda: prometheus.value('absent({__name__=~"granary.*", feature_group="clicks"})'))

@@ -11,7 +11,7 @@ use granary_row::columns::PutColumn;
 use granary_types::record::{RawValue, check_identifier_type};
 use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureType, Scalar};
 
-use crate::format::json::check_column_literals;
+use crate::format::json::{check_column_literals, exact_double};
 use crate::{Literal, LocalZone, check_literal, parse_json_list};
 
 /// The number of names in an error message.
@@ -105,7 +105,7 @@ fn list_of(feature: &Feature, texts: Vec<String>, zone: LocalZone) -> Result<Raw
     texts.into_iter().map(|text| time_of(feature, text, zone)).collect::<Result<_, _>>().map(RawValue::List)
 }
 
-/// Data frames write the integer 7 as `7.0` if its column has missing values.
+/// Data frames write the integer 7 as `7.0` if its column has missing values, and Java writes a large one as `1.0E7`.
 pub fn without_zero_fractions(feature: &Feature, mut value: RawValue) -> RawValue {
     let texts = match &mut value {
         _ if !matches!(feature.kind, FeatureType::Integral | FeatureType::Boolean) => &mut [][..],
@@ -114,6 +114,11 @@ pub fn without_zero_fractions(feature: &Feature, mut value: RawValue) -> RawValu
         _ => &mut [][..],
     };
     for text in texts {
+        // With `E+`, a spreadsheet shows a number whose last digits it has cut.
+        let is_scientific = text.contains(['e', 'E']) && !text.contains("E+");
+        if let Some(number) = is_scientific.then(|| exact_double(text)).flatten().filter(|it| it.abs() < 1e15) {
+            *text = number.to_string();
+        }
         let parts = text.split_once('.').filter(|(_, zeros)| !zeros.is_empty() && zeros.bytes().all(|it| it == b'0'));
         text.truncate(parts.map_or(text.len(), |(whole, _)| whole.len()));
     }
