@@ -101,14 +101,14 @@ impl Router {
             record.named.as_ref().is_some_and(|named| named.time_type.is_some()) && !group.is_key(group.event_time);
         let stamped_feature = (group.uses_write_time || is_timeless).then_some(group.event_time);
         let write = Write { stamped_feature, ..self.complete_unchecked(group, record, targets, id) };
+        if group.event_time_feature().kind == FeatureType::Fractional {
+            write.event_time.check_not_a_date(write.invoked_at_us)?;
+        }
         let mut ahead_max = horizon::ahead_max(&group.tags, self.context.settings.event_time_ahead_max);
         if (1..HORIZON_VERSION).contains(&self.context.catalog.borrow().membership().cluster_version) {
             ahead_max = ahead_max.max(horizon::FIRST_RELEASE_HORIZON);
         }
         write.event_time.check_ahead(write.invoked_at_us, ahead_max)?;
-        if group.event_time_feature().kind == FeatureType::Fractional {
-            write.event_time.check_not_a_date(write.invoked_at_us)?;
-        }
         if !group.expectations.list.is_empty() && !matches!(write.kind, WriteKind::SoftDelete | WriteKind::HardDelete) {
             let row = RowView::open(&write.row)?;
             let is_set = |it| write.named.as_ref().is_none_or(|named| named.ordinals.binary_search(&it).is_ok());
