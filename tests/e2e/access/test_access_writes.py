@@ -162,6 +162,17 @@ def test_no_put_changes_the_time_of_a_protected_feature(cluster, group):
     assert [trained(cluster, group, at=at) for at in (EARLIER, LATER, from_now(900))] == [None, int(SALARY), 5]
 
 
+def test_sagemakers_update_neither_ends_nor_renews_a_protected_feature(cluster, group):
+    runtime = cluster.alice.aws("sagemaker-featurestore-runtime")
+    update = lambda at, **more: runtime.update_record(
+        FeatureGroupName=group, RecordIdentifierValueAsString="1", Features=record(at=at, trips="1"), **more)
+    update(LATER, TtlDuration={"Unit": "Seconds", "Value": 1})
+    assert trained(cluster, group) == int(SALARY) and online(cluster, group) == {"city": "Lisbon", "salary": SALARY}
+    update(from_now(600))
+    cluster.hana.call("PutRecord", **put(group, at=from_now(-100), salary=5))
+    assert online(cluster, group) == {"trips": "1", "salary": "5"}
+
+
 def test_a_put_brings_back_no_deleted_or_expired_value(cluster, group):
     hana, alice = cluster.hana, cluster.alice
     hana.call("DeleteRecord", **key(group), event_time=LATER)

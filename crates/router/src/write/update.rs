@@ -46,7 +46,7 @@ impl Router {
     }
 
     /// SageMaker's update: puts an existing record again with some new values, which renews its other values. Without an
-    /// event time, the record keeps its own.
+    /// event time, the record keeps its own. For a caller with protected features it is [`Self::update_record`].
     ///
     /// # Errors
     /// As [`Self::update_record`]; `Conflict` for an event time that is older than the record's.
@@ -81,6 +81,8 @@ impl Router {
         let rights = FeatureRights { group: &group, protected: self.caller.protected_features(&group)? };
         let written = values.iter().map(|(ordinal, _)| *ordinal).chain(nulls);
         let mut named = NamedFeatures { time_type, ..rights.name(written)? };
+        // A renewal would change the time and the life of protected features.
+        let kind = if named.protected.is_empty() { kind } else { WriteKind::Patch(Needs::Record) };
         values.extend(group.key_part_values(&identifier)?);
         values.push((
             group.record_identifier,

@@ -91,10 +91,13 @@ impl Router {
         if group.uses_write_time && record.event_time != EventTime::MIN {
             return Err(group.needless_event_time());
         }
-        if matches!(record.kind, WriteKind::Patch(Needs::Nothing | Needs::OtherFeatures)) {
+        let has_protected = record.named.as_ref().is_some_and(|named| !named.protected.is_empty());
+        if has_protected || matches!(record.kind, WriteKind::Patch(Needs::Nothing | Needs::OtherFeatures)) {
             let catalog = self.context.view();
             if catalog.membership().is_formed() {
-                catalog.membership().check_version(PATCH_VERSION, "merges, and puts that keep protected features,")?;
+                catalog
+                    .membership()
+                    .check_version(PATCH_VERSION, "merges, and writes that keep protected features,")?;
             }
         }
         let is_timeless =
