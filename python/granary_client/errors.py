@@ -22,6 +22,10 @@ class RefusedRow:
 class GranaryError(Exception):
     """The base of all exceptions of this package."""
 
+    def __reduce__(self) -> tuple[object, ...]:
+        # By default a copy for another process calls `__init__` with the message alone.
+        return type(self).__new__, (type(self), *self.args), self.__dict__
+
 
 class InvalidRequest(GranaryError, ValueError):
     """The request is wrong and changed nothing. The message says what to correct."""

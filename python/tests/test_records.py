@@ -1,6 +1,7 @@
 """Puts and reads of records."""
 
 import datetime as dt
+import pickle
 import decimal
 
 import numpy as np
@@ -71,7 +72,9 @@ def test_wrong_rows_are_raised_and_the_others_are_written(users: granary.Feature
     frame.loc[4, "updated"] = pd.NaT
     with pytest.raises(granary.RowsRefused, match="3 of 5 rows were refused, the first: row 1: .*other 2 rows") as raised:
         users.put(frame)
-    result = raised.value
+    # As a pool of processes returns it.
+    result = pickle.loads(pickle.dumps(raised.value))
+    assert str(result) == str(raised.value)
     assert result.written == 2
     assert [refused.row for refused in result.refused] == [1, 2, 4]
     assert result.refused[1].reason == 'feature "trips" takes an integer of 64 bits, got "3.5"'
