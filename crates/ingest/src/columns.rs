@@ -3,6 +3,6 @@
 mod from_files;
 
 pub use from_files::{
-    FeatureValues, convert_value, features_of, listed, missing_features, values_of, without_zero_fractions,
+    FeatureValues, convert_value, features_of, listed, missing_features, respell_integers, values_of,
 };
 pub use granary_columns::*;

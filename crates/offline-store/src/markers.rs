@@ -1,5 +1,5 @@
-//! Which markers of expiries, reverts and restores a file has, and whether it has patches. A tag of each file says so, and SQL needs no extra work for a table
-//! without markers.
+//! Which markers of expiries, reverts and restores a file has, and whether it has patches. A tag of each file says
+//! so, and SQL needs no extra work for a table without them.
 
 use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::compute::cast;

@@ -24,11 +24,7 @@ fn label(group: &FeatureGroup, feature: &Feature) -> String {
 impl Named {
     /// A patch of these features.
     pub fn patch(group: &FeatureGroup, features: impl IntoIterator<Item = FeatureOrdinal>) -> Self {
-        let always = group.key_parts.iter().copied().chain([group.record_identifier, group.event_time]);
-        let mut features: Vec<_> = features.into_iter().chain(always).collect();
-        features.sort_unstable();
-        features.dedup();
-        Self { features, is_update: false }
+        Self { features: group.patched_features(features), is_update: false }
     }
 
     /// Reads a value of the column. Features that the group no longer has are left out.

@@ -249,7 +249,7 @@ impl Mapping {
         if typed.kind == FeatureType::Json && typed.collection.is_none() && json.starts_with('[') {
             return Ok(Some(json.into()));
         }
-        Ok(parse_json_value(name, json)?.map(|value| granary_ingest::columns::without_zero_fractions(typed, value)))
+        Ok(parse_json_value(name, json)?.map(|value| granary_ingest::columns::respell_integers(typed, value)))
     }
 
     /// As `granary ingest` does.

@@ -485,6 +485,15 @@ impl FeatureGroup {
         self.is_key(feature) || feature == self.event_time
     }
 
+    /// What a patch of some features sets, in ascending order: these, the key and the event time.
+    pub fn patched_features(&self, features: impl IntoIterator<Item = FeatureOrdinal>) -> Vec<FeatureOrdinal> {
+        let always = self.key_parts.iter().copied().chain([self.record_identifier, self.event_time]);
+        let mut features: Vec<_> = features.into_iter().chain(always).collect();
+        features.sort_unstable();
+        features.dedup();
+        features
+    }
+
     /// The time to live of records that are written without their own, in seconds.
     pub fn ttl_seconds(&self) -> Option<u64> {
         Some(self.online.as_ref()?.ttl?.seconds())

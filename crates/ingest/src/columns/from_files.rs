@@ -86,7 +86,7 @@ fn value_of(group: &FeatureGroup, feature: &Feature, text: String, zone: LocalZo
         // Not for identifiers: as the key of a read, such a word finds no number.
         "true" | "True" | "TRUE" if is_number => "1".into(),
         "false" | "False" | "FALSE" if is_number => "0".into(),
-        _ => without_zero_fractions(feature, text.into()),
+        _ => respell_integers(feature, text.into()),
     }))
 }
 
@@ -100,13 +100,13 @@ fn time_of(feature: &Feature, text: String, zone: LocalZone) -> Result<String, E
 
 fn list_of(feature: &Feature, texts: Vec<String>, zone: LocalZone) -> Result<RawValue, Error> {
     if feature.kind != FeatureType::Timestamp {
-        return Ok(without_zero_fractions(feature, texts.into()));
+        return Ok(respell_integers(feature, texts.into()));
     }
     texts.into_iter().map(|text| time_of(feature, text, zone)).collect::<Result<_, _>>().map(RawValue::List)
 }
 
 /// Data frames write the integer 7 as `7.0` if its column has missing values, and Java writes a large one as `1.0E7`.
-pub fn without_zero_fractions(feature: &Feature, mut value: RawValue) -> RawValue {
+pub fn respell_integers(feature: &Feature, mut value: RawValue) -> RawValue {
     let texts = match &mut value {
         _ if !matches!(feature.kind, FeatureType::Integral | FeatureType::Boolean) => &mut [][..],
         RawValue::Text(text) => std::slice::from_mut(text),

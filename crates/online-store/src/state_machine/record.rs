@@ -77,11 +77,7 @@ impl Change<'_> {
             (WriteKind::HardDelete, ..) if newer.is_some() => return Err(Refusal(Status::StaleHardDelete, newer)),
             (WriteKind::HardDelete, ..) => self.effect(Some(old.delete(version))),
             _ if !old.cell.accepts(&version) && !is_planted(Mutant::ForgetsEventTime) => {
-                // A delete leaves nothing in place if a newer one has ended the record.
-                Effect {
-                    newer: newer.filter(|_| write.kind == WriteKind::Put || old.row().is_some()),
-                    ..self.effect(None)
-                }
+                Effect { newer, ..self.effect(None) }
             }
             (WriteKind::SoftDelete, ..) => {
                 let status = if newer.is_some() { Status::Superseded } else { Status::Applied };
@@ -201,7 +197,8 @@ pub(super) fn is_in_doubt(new: Version, old: &StoredCell, watermark: Option<Even
         && old.cell.latest.as_ref().is_none_or(is_absent)
 }
 
-/// The record's event time if it is newer than the write's.
+/// The record's event time if it is newer than the write's. A soft delete is only outranked by values.
 pub(super) fn newer_event_time(cell: &StoredCell, write: &Write) -> Option<EventTime> {
-    cell.newest_time().filter(|newest| *newest > write.event_time)
+    let is_outranked = write.kind != WriteKind::SoftDelete || cell.row().is_some();
+    cell.newest_time().filter(|newest| is_outranked && *newest > write.event_time)
 }

@@ -28,15 +28,6 @@ impl FeatureRights<'_> {
         Ok(NamedFeatures { ordinals, protected, time_type: None })
     }
 
-    /// Adds the key and the event time, which every patch sets.
-    pub(crate) fn with_key(&self, mut named: NamedFeatures) -> NamedFeatures {
-        let FeatureGroup { key_parts, record_identifier, event_time, .. } = self.group;
-        named.ordinals.extend(key_parts.iter().chain([record_identifier, event_time]));
-        named.ordinals.sort_unstable();
-        named.ordinals.dedup();
-        named
-    }
-
     /// Makes a put a patch of all other features, if it leaves out protected features.
     ///
     /// # Errors
@@ -55,8 +46,8 @@ impl FeatureRights<'_> {
     }
 
     /// Makes a put a patch.
-    pub(crate) fn patch(&self, record: EncodedRecord, named: NamedFeatures) -> EncodedRecord {
-        let named = self.with_key(named);
+    pub(crate) fn patch(&self, record: EncodedRecord, mut named: NamedFeatures) -> EncodedRecord {
+        named.ordinals = self.group.patched_features(named.ordinals);
         let without_others = |feature| named.ordinals.binary_search(&feature).is_err().then_some(Observed::Null);
         let needs = self.group.expectations.enforce(without_others).map_or(Needs::OtherFeatures, |()| Needs::Nothing);
         EncodedRecord { kind: WriteKind::Patch(needs), named: Some(Box::new(named)), ..record }

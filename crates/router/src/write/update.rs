@@ -90,7 +90,7 @@ impl Router {
         ));
         values.sort_by_key(|(ordinal, _)| *ordinal);
         if kind != WriteKind::Update || group.uses_write_time {
-            named = rights.with_key(named);
+            named.ordinals = group.patched_features(named.ordinals);
         } else if ttl.is_some() && time_type.is_some() {
             let name = &time_feature.name;
             return Err(Error::invalid(format!(

@@ -5,7 +5,7 @@ use std::io::{BufRead, BufReader, Read};
 use std::sync::Arc;
 
 use granary_client::{Delete, Put, Write};
-use granary_ingest::columns::without_zero_fractions;
+use granary_ingest::columns::respell_integers;
 use granary_ingest::{Format, JsonMember, Literal, OpenFile, RECORD_BYTES_MAX, check_literal, parse_json_record};
 use granary_types::{Error, ErrorKind, FeatureGroup};
 use serde::Deserialize;
@@ -41,7 +41,7 @@ impl Groups {
         for member in members {
             let Some(feature) = group.schema.by_name(&member.name) else { continue };
             check_literal(feature, || member.literal)?;
-            member.value = member.value.take().map(|value| without_zero_fractions(feature, value));
+            member.value = member.value.take().map(|value| respell_integers(feature, value));
         }
         Ok(())
     }
