@@ -1,8 +1,8 @@
 """Puts and reads of records."""
 
 import datetime as dt
-import pickle
 import decimal
+import pickle
 
 import numpy as np
 import pandas as pd
