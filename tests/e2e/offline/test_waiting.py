@@ -42,4 +42,6 @@ def test_a_query_that_cannot_see_a_write_fails_and_names_the_way_out(cluster):
         assert count(cluster, "read", "--no-wait") == before
         # It has no pending events.
         count(cluster, "other")
+        count(cluster, "other", "--wait")
+        run_client(["sql", "SELECT 1", "--wait", f"--endpoint={query.endpoint}"], 4, 2)
     assert count(cluster, "read") == before + 1

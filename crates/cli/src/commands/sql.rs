@@ -36,7 +36,7 @@ pub(crate) struct SqlArgs {
     /// A SELECT, or @FILE to read it from a file, @- from standard input [default: a shell, or the statements of a
     /// pipe]
     sql: Option<String>,
-    /// First wait for the acknowledged writes of all groups, and not only of those that the statement reads
+    /// Wait also if the statement has no `FROM`, such as `SELECT 1`, and then for the writes of all groups
     #[arg(long, overrides_with = "no_wait")]
     wait: bool,
     /// Read the offline store as it is
@@ -82,7 +82,8 @@ impl Runner<'_> {
         let Self { context, args, config, global } = self;
         let start = async || {
             if !args.no_wait {
-                wait_for_offline(context, if args.wait { "" } else { sql }, global.timeout).await?;
+                let has_tables = sql.split(|it: char| !it.is_alphanumeric()).any(|it| it.eq_ignore_ascii_case("from"));
+                wait_for_offline(context, if args.wait && !has_tables { "" } else { sql }, global.timeout).await?;
             }
             Ok((context.client.query.clone().sql(SqlRequest { sql: sql.to_owned(), no_wait: true }).await, None))
         };
