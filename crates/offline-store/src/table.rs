@@ -276,7 +276,7 @@ impl OfflineTable {
             if let Err(error) = self.delta.update_incremental(None).await {
                 return Err(self.explain_unreadable_log(error.into()).await);
             }
-            self.last_flush = None;
+            self.last_flush.take().into_iter().for_each(|followed| self.cache_transactions(followed));
             if self.loss_accepted_at_ms()? != loss {
                 // The loss may be that of commits which this handle has read before they were replaced.
                 *self = Self::load_newest(&self.group, self.delta.log_store(), &self.warehouse).await?;
@@ -303,6 +303,9 @@ impl OfflineTable {
             let is_newer = group.schema.version > self.group.schema.version;
             if group.schema.version >= self.group.schema.version {
                 self.group = group.clone();
+            }
+            if is_newer && self.last_flush.is_some() {
+                self.refresh().await?;
             }
             if is_newer { self.update_columns().await } else { Ok(()) }
         })

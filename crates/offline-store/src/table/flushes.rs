@@ -1,7 +1,7 @@
 //! Follows the commits of flushes without loading their files.
 //!
 //! delta-rs goes through all files of a table to load one more commit. A compactor needs only the transactions, so its
-//! handle stays at the loaded version and remembers the last flush after it, until something else is committed.
+//! handle stays at the loaded version and remembers the last flush or rewrite after it, until something else is committed.
 
 use std::sync::Arc;
 
@@ -9,10 +9,14 @@ use deltalake_core::kernel::Action;
 use deltalake_core::logstore::get_actions;
 use futures::future::BoxFuture;
 
+use crate::log_names::LogFileKind;
 use crate::table::checksum::CHECKSUM;
 use crate::table::log::LogFile;
 use crate::table::transactions::{ERASURE_TRANSACTION, Transactions};
 use crate::{Error, OfflineTable};
+
+/// A handle that is further behind loads the table.
+const FOLLOWED_COMMITS_MAX: usize = 3;
 
 impl OfflineTable {
     /// As [`Self::refresh`], but only the offsets are sure to be those of the newest version. Its cost does not depend
@@ -27,11 +31,19 @@ impl OfflineTable {
                 return self.refresh().await;
             }
             self.check_owner()?;
-            let later = self.later_log_files().await?;
-            let [commit] = &later[..] else { return self.load_later(later).await };
-            let Some(transactions) = self.read_flush(commit).await? else { return self.load_later(later).await };
-            (self.last_commit, self.last_flush) = (Some(commit.clone()), Some(Arc::new(transactions)));
-            Ok(())
+            for _ in 0..FOLLOWED_COMMITS_MAX {
+                let later = self.later_log_files().await?;
+                let Some(next) = later.iter().min_by_key(|file| (file.version, file.kind != LogFileKind::Commit))
+                else {
+                    return Ok(());
+                };
+                let Some(transactions) = self.read_flush(next).await? else { return self.load_later(later).await };
+                (self.last_commit, self.last_flush) = (Some(next.clone()), Some(Arc::new(transactions)));
+                if later.len() == 1 {
+                    return Ok(());
+                }
+            }
+            self.refresh().await
         })
     }
 
@@ -48,7 +60,7 @@ impl OfflineTable {
         self.last_flush.as_ref().map_or(self.version(), |transactions| transactions.table_version)
     }
 
-    /// The transactions after a file of the log, if it is the next commit, and one of Granary that only adds files.
+    /// The transactions after a file of the log, if it is the next commit, and one of Granary that only adds or combines files.
     async fn read_flush(&self, file: &LogFile) -> Result<Option<Transactions>, Error> {
         if !file.is_commit_of(self.followed_version() + 1) {
             return Ok(None);
@@ -62,6 +74,7 @@ impl OfflineTable {
                     is_own |= transaction.app_id == CHECKSUM;
                     transactions.by_application.insert(transaction.app_id, transaction.version);
                 }
+                Action::Remove(remove) if !remove.data_change => {}
                 Action::Add(_) | Action::CommitInfo(_) => {}
                 _ => return Ok(None),
             }

@@ -65,11 +65,15 @@ impl OfflineTable {
                 }
             }
         });
-        let mut cache = self.transactions.lock();
-        if cache.as_ref().is_none_or(|cached| cached.table_version < version) {
-            *cache = Some(Arc::clone(&transactions));
-        }
+        self.cache_transactions(Arc::clone(&transactions));
         Ok(transactions)
+    }
+
+    pub(super) fn cache_transactions(&self, transactions: Arc<Transactions>) {
+        let mut cache = self.transactions.lock();
+        if cache.as_ref().is_none_or(|cached| cached.table_version < transactions.table_version) {
+            *cache = Some(transactions);
+        }
     }
 
     /// Applies the commits after `known`. `None` if the log must be replayed from its checkpoint, or that costs less.

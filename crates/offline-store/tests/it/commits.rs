@@ -36,24 +36,28 @@ async fn a_commit_moves_the_offsets_of_all_its_streams() {
 }
 
 #[tokio::test]
-async fn a_writer_follows_flushes_without_loading_files_and_loads_all_other_commits() {
+async fn a_writer_follows_flushes_and_rewrites_without_loading_files_and_loads_all_other_commits() {
     let (store, group) = (FaultyStore::default(), group());
     let warehouse = warehouse(Arc::new(store.clone())).await;
     let [mut table, mut other] =
         [warehouse.table(&group).await, warehouse.table(&group).await].map(|it| it.expect("a table"));
     for new in 1..=6 {
         let before = store.requests.borrow().all;
+        table.follow_flushes().await.expect("followed");
         let files = table.write_files(vec![simple(&group, stream(1), new, "a", 8)]).await.expect("files");
         let outcome = table.append(&files, &[OffsetMove { stream: stream(1), expected: new - 1, new }]).await;
         assert!(matches!(outcome, Ok(CommitOutcome::Committed(_))), "{outcome:?}");
         table.follow_flushes().await.expect("followed");
         assert_eq!(table.durable_offsets(&[stream(1)]).await.expect("offsets")[&stream(1)], new);
         if new == 3 {
-            assert_eq!((table.version(), store.requests.borrow().all - before), (0, 5));
+            assert_eq!((table.version(), store.requests.borrow().all - before), (0, 6));
             other.refresh().await.expect("refreshed");
+            assert_eq!(crate::optimize::rewrite(&mut other).await.expect("optimized").removed_files, 3);
+            table.follow_flushes().await.expect("followed");
+            assert_eq!(table.version(), 0);
             set_property(&mut other, "team", Some("risk")).await;
             table.follow_flushes().await.expect("followed");
-            assert_eq!(table.version(), 4);
+            assert_eq!(table.version(), 5);
         }
     }
     assert_eq!(sequences(&mut table).await, [1, 2, 3, 4, 5, 6]);
