@@ -39,6 +39,8 @@ pub enum Value<'a> {
     },
     /// A value of which nothing is measured.
     Opaque,
+    /// The row says nothing about the feature, not even that it is null.
+    Unset,
 }
 
 impl Value<'_> {
@@ -118,7 +120,7 @@ impl Property {
                 Value::Vector { .. } => {
                     vec![Self::IsNotFinite, Self::Length, Self::Norm, Self::Direction(0), Self::Direction(1)]
                 }
-                Value::Opaque => Vec::new(),
+                Value::Opaque | Value::Unset => Vec::new(),
             };
             all.retain(|property| !properties.contains(property));
             all.extend(properties);
@@ -143,6 +145,7 @@ impl Property {
     /// Doubles are rounded, so that a pipeline may compute them with another precision.
     pub(crate) fn of(self, value: &Value<'_>) -> Option<f64> {
         Some(match (self, *value) {
+            (_, Value::Unset) => return None,
             (Self::IsNull, value) => matches!(value, Value::Null).into(),
             (Self::IsNotFinite, Value::Number(number)) => (!number.is_finite()).into(),
             (Self::IsNotFinite, Value::Vector { norm, .. }) => (!norm.is_finite()).into(),

@@ -25,7 +25,7 @@ const QUANTILES: [(&str, usize); 7] =
 struct Row<'a> {
     hour: &'a Summary,
     feature: &'a Feature,
-    /// `None` if no row of the hour was sampled.
+    /// `None` if no sampled row of the hour sets the feature.
     distribution: Option<Distribution>,
 }
 
@@ -33,9 +33,10 @@ impl Row<'_> {
     /// Whether a column is not exact, also because a double cannot hold an integer.
     fn is_estimate(&self) -> bool {
         let is_rounded = |integer: &i64| *integer as f64 as i128 != i128::from(*integer);
+        let sampled = self.hour.features.get(usize::from(self.feature.ordinal.0)).map_or(0, |it| it.sampled_rows);
         self.distribution
             .as_ref()
-            .map_or(self.hour.puts > 0, |it| it.is_estimate || it.integer_quantiles.iter().any(is_rounded))
+            .map_or(self.hour.puts > sampled, |it| it.is_estimate || it.integer_quantiles.iter().any(is_rounded))
     }
 }
 

@@ -16,6 +16,7 @@ mod comparison;
 mod freshness;
 mod hourly;
 mod numbers;
+mod patches;
 mod profile;
 mod profiler;
 mod reverts;

@@ -138,8 +138,8 @@ impl ProfileBuilder {
 
     fn judge(&self, index: usize, rule: &Rule) -> Result<(ExpectationState, String), Error> {
         let recent = self.written_since(EARLIER);
-        let (puts, violations) =
-            (recent.puts(), recent.0.iter().filter_map(|period| period.violations.get(index)).sum::<u64>());
+        let violations: u64 = recent.0.iter().filter_map(|period| period.violations.get(index)).sum();
+        let puts = recent.puts() - recent.0.iter().filter_map(|period| period.unjudged.get(index)).sum::<u64>();
         Ok(match rule {
             Rule::Freshness(_) | Rule::RecordAge(..) => (ExpectationState::Unknown, String::new()),
             _ if puts == 0 => (ExpectationState::Unknown, "there are no puts to judge".to_owned()),

@@ -8,7 +8,8 @@ use granary_proto::internal::{RowSample, SampledRow};
 use granary_types::{FeatureGroup, FeatureOrdinal};
 
 use crate::Error;
-use crate::sample::{draw, observed, record_hashes, rows_max, sampled_at, sampled_key};
+use crate::patches::Patches;
+use crate::sample::{UNSET, draw, observed, record_hashes, rows_max, sampled_at, sampled_key};
 
 /// Samples some features of a group.
 #[derive(Debug)]
@@ -27,6 +28,7 @@ impl RowSampler {
     }
 
     /// Adds rows: their record identifiers, their times in microseconds since the Unix epoch, and a column for each feature.
+    /// Rows of a table also have `named`, their column [`granary_offline_store::FEATURES`].
     ///
     /// # Errors
     /// [`Error::Table`] for identifiers that have no text.
@@ -35,7 +37,9 @@ impl RowSampler {
         keys: &ArrayRef,
         times_us: impl Iterator<Item = Option<i64>>,
         columns: &[ArrayRef],
+        named: Option<&ArrayRef>,
     ) -> Result<(), Error> {
+        let patches = Patches::read(&self.group, named.map(AsRef::as_ref))?;
         let RowSample { rows, level, sampled, .. } = &mut self.sample;
         let first = std::mem::replace(rows, *rows + keys.len() as u64);
         let drawn =
@@ -49,7 +53,8 @@ impl RowSampler {
             }
             let value = |(feature, column): (&FeatureOrdinal, &ArrayRef)| match self.group.is_key(*feature) {
                 true => sampled_key(record, observed(column, row as usize)),
-                false => sampled_at(column, row as usize),
+                false if patches.sets(row as usize, *feature) => sampled_at(column, row as usize),
+                false => UNSET,
             };
             let (time_us, values) = (
                 time_us.filter(|_| keys.is_valid(row as usize)),

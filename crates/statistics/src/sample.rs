@@ -21,6 +21,9 @@ const VALUES_MAX: usize = 1 << 20;
 const ROWS_MIN: usize = 1_000;
 const ROWS_MAX: usize = 50_000;
 
+/// What statistics keep of a patch's copy of a feature.
+pub(crate) const UNSET: SampledValue = SampledValue { kind: Some(Kind::Unset(true)) };
+
 /// What statistics keep of a scalar.
 pub(crate) fn sampled(observed: Observed<'_>) -> SampledValue {
     let kind = match observed {
@@ -102,6 +105,7 @@ pub(crate) fn compared(value: Option<&SampledValue>, is_key: bool) -> Value<'_> 
             Value::Vector { length: it.length, norm: it.norm, directions: [it.first_direction, it.second_direction] }
         }
         Kind::EventHour(_) | Kind::Opaque(_) => Value::Opaque,
+        Kind::Unset(_) => Value::Unset,
     }
 }
 
@@ -117,7 +121,7 @@ pub(crate) fn hash_of(value: &SampledValue) -> Option<u64> {
         Kind::Number(number) => Some(xxh3_64(&number.to_le_bytes())),
         Kind::Text(text) => Some(xxh3_64(text.as_bytes())),
         Kind::LongText(text) | Kind::Key(text) => Some(text.hash),
-        Kind::EventHour(_) | Kind::Collection(_) | Kind::Vector(_) | Kind::Opaque(_) => None,
+        Kind::EventHour(_) | Kind::Collection(_) | Kind::Vector(_) | Kind::Opaque(_) | Kind::Unset(_) => None,
     }
 }
 

@@ -11,7 +11,7 @@ use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::TimestampMicrosecondType;
 use futures::TryStreamExt;
 use granary_offline_store::{
-    DataFile, EVENT_TIME, IS_DELETED, OPERATION, OfflineTable, Operation, PRINCIPAL, WRITE_TIME,
+    DataFile, EVENT_TIME, FEATURES, IS_DELETED, OPERATION, OfflineTable, Operation, PRINCIPAL, WRITE_TIME,
 };
 use granary_proto::internal::{SampledRow, SampledValue, Summary};
 use granary_runtime::Runtime;
@@ -20,8 +20,9 @@ use granary_types::schedule::PERIOD_END;
 use granary_types::{Feature, FeatureGroup};
 use xxhash_rust::xxh3::xxh3_64;
 
+use crate::patches::Patches;
 use crate::reverts::RevertedEvents;
-use crate::sample::{draw, observed, record_hashes, rows_max, sampled_at, sampled_event_time, sampled_key};
+use crate::sample::{UNSET, draw, observed, record_hashes, rows_max, sampled_at, sampled_event_time, sampled_key};
 use crate::sketch::{add_sketch, sketch};
 use crate::{Error, HOUR_US, compute, floor};
 
@@ -64,7 +65,7 @@ pub(crate) struct Scanned {
 /// The sampled rows, with all features.
 #[derive(Debug, Default)]
 struct Sample {
-    batches: Vec<RecordBatch>,
+    batches: Vec<(RecordBatch, Patches)>,
     /// With their times, and without their values.
     rows: Vec<SampledRow>,
 }
@@ -103,16 +104,23 @@ impl Scan {
         files: &[DataFile],
     ) -> Result<Scanned, Error> {
         let (file_stride, row_stride) = self.strides(files);
-        let names: Vec<&str> =
-            self.group.schema.features().iter().map(|feature| feature.name.as_str()).chain([PRINCIPAL]).collect();
+        let names: Vec<&str> = self
+            .group
+            .schema
+            .features()
+            .iter()
+            .map(|feature| feature.name.as_str())
+            .chain([PRINCIPAL, FEATURES])
+            .collect();
         let (mut scanned, mut sample) = (Scanned::default(), Sample::default());
         for (index, file) in files.iter().enumerate() {
             let stride = index.is_multiple_of(file_stride).then_some(row_stride);
             let rows = self.count(table, file, stride, &mut scanned, &mut sample.rows).await?;
             if !rows.is_empty() {
-                sample
-                    .batches
-                    .extend(table.read_features(file, &names, Some(&rows)).await?.try_collect::<Vec<_>>().await?);
+                for batch in table.read_features(file, &names, Some(&rows)).await?.try_collect::<Vec<_>>().await? {
+                    let patches = self.patches(&batch)?;
+                    sample.batches.push((batch, patches));
+                }
             }
         }
         if sample.rows.is_empty() {
@@ -120,6 +128,10 @@ impl Scan {
         }
         let scan = Arc::clone(self);
         compute(runtime, move || scan.add_sketches(sample, file_stride as u64 * row_stride, scanned)).await
+    }
+
+    fn patches(&self, batch: &RecordBatch) -> Result<Patches, Error> {
+        Patches::read(&self.group, batch.column_by_name(FEATURES).map(AsRef::as_ref))
     }
 
     /// One in how many files is sampled, and one in how many of their rows. Both are powers of two.
@@ -146,8 +158,8 @@ impl Scan {
     }
 
     /// Counts the rows of a file. Returns the indexes of one in `stride` puts, and adds these puts to `sample`.
-    async fn count(
-        &self,
+    async fn count<'a>(
+        &'a self,
         table: &OfflineTable,
         file: &DataFile,
         stride: Option<u64>,
@@ -158,14 +170,16 @@ impl Scan {
         let names = conditions.iter().flatten().map(|(feature, _)| feature.name.as_str());
         let period_end = self.group.schedule.is_some().then_some(PERIOD_END);
         let names: Vec<&str> =
-            names.chain([OPERATION]).chain(period_end).chain(self.reverted.columns(&self.group)).collect();
+            names.chain([OPERATION, FEATURES]).chain(period_end).chain(self.reverted.columns(&self.group)).collect();
         let (mut batches, mut first, mut chosen) = (table.read_features(file, &names, None).await?, 0, Vec::new());
         while let Some(batch) = batches.try_next().await? {
             let column = |name: &str| batch.column_by_name(name).expect("it was requested");
             let [events, writes] =
                 [EVENT_TIME, WRITE_TIME].map(|name| column(name).as_primitive::<TimestampMicrosecondType>());
-            let checks: Vec<_> =
-                conditions.iter().map(|it| it.map(|(feature, condition)| (column(&feature.name), condition))).collect();
+            let with_column =
+                |(feature, condition): (&Feature, &'a Condition)| (feature.ordinal, column(&feature.name), condition);
+            let (checks, patches) =
+                (Vec::from_iter(conditions.iter().map(|it| it.map(with_column))), self.patches(&batch)?);
             let (operations, reverted) =
                 (column(OPERATION).as_string::<i32>(), self.reverted.select(&self.group, &batch)?);
             let rows = events.iter().zip(writes).zip(column(IS_DELETED).as_boolean()).enumerate();
@@ -190,9 +204,15 @@ impl Scan {
                     continue;
                 }
                 summary.violations.resize(checks.len(), 0);
-                for (count, check) in summary.violations.iter_mut().zip(&checks) {
-                    *count +=
-                        u64::from(check.is_some_and(|(column, condition)| !condition.holds(observed(column, row))));
+                summary.unjudged.resize(checks.len(), 0);
+                for (rule, check) in checks.iter().enumerate() {
+                    match check {
+                        Some((feature, ..)) if !patches.sets(row, *feature) => summary.unjudged[rule] += 1,
+                        Some((_, column, condition)) if !condition.holds(observed(column, row)) => {
+                            summary.violations[rule] += 1;
+                        }
+                        _ => {}
+                    }
                 }
                 if stride.is_some_and(|stride| draw(seed, (first + row) as u64) & (stride - 1) == 0) {
                     chosen.push(first + row);
@@ -272,7 +292,7 @@ impl Sample {
     /// Gives the rows their records, their principals and their level.
     fn identify_rows(&mut self, group: &FeatureGroup, level: u32) -> Result<(), Error> {
         let (identifier, mut rows) = (group.record_identifier_feature(), self.rows.iter_mut());
-        for batch in &self.batches {
+        for (batch, _) in &self.batches {
             let column = |name: &str| batch.column_by_name(name).expect("it was requested");
             let records = record_hashes(identifier.kind, column(&identifier.name))?;
             for ((record, principal), row) in
@@ -286,9 +306,10 @@ impl Sample {
     }
 
     fn values(&self, group: &FeatureGroup, feature: &Feature) -> Vec<SampledValue> {
-        let columns = self.batches.iter().filter_map(|batch| batch.column_by_name(&feature.name));
-        let cells = columns.flat_map(|column| (0..column.len()).map(move |index| (column, index)));
-        let values = cells.zip(&self.rows).map(|((column, index), row)| match feature.ordinal {
+        let columns = self.batches.iter().filter_map(|(batch, it)| Some((batch.column_by_name(&feature.name)?, it)));
+        let cells = columns.flat_map(|(column, it)| (0..column.len()).map(move |index| (column, it, index)));
+        let values = cells.zip(&self.rows).map(|((column, patches, index), row)| match feature.ordinal {
+            ordinal if !patches.sets(index, ordinal) => UNSET,
             ordinal if ordinal == group.record_identifier => sampled_key(row.record, observed(column, index)),
             ordinal if ordinal == group.event_time => sampled_event_time(row.time_us()),
             _ => sampled_at(column, index),

@@ -32,6 +32,7 @@ pub(crate) fn sketch<'a>(values: impl Iterator<Item = &'a SampledValue>, weight:
         hash_of(value).into_iter().for_each(|hash| distinct.update(hash));
         match &value.kind {
             None => sketch.nulls += weight,
+            Some(Kind::Unset(_)) => sketch.unset += weight,
             Some(Kind::Integer(number) | Kind::EventHour(number)) => {
                 sketch.has_integers = true;
                 keys.push((*number, weight));
@@ -43,7 +44,7 @@ pub(crate) fn sketch<'a>(values: impl Iterator<Item = &'a SampledValue>, weight:
         }
     }
     numbers::set(&mut sketch, keys, &[])?;
-    let values = sketch.sampled_rows * weight - sketch.nulls;
+    let values = sketch.sampled_rows * weight - sketch.nulls - sketch.unset;
     Ok(FeatureSketch {
         values,
         distinct: if distinct.is_empty() { Bytes::new() } else { distinct.serialize().into() },
@@ -66,6 +67,7 @@ pub(crate) fn merge<'a>(sketches: impl Iterator<Item = &'a FeatureSketch>) -> Re
         values: sum(|sketch| sketch.values),
         nulls: sum(|sketch| sketch.nulls),
         omitted: sum(|sketch| sketch.omitted),
+        unset: sum(|sketch| sketch.unset),
         sampled_rows: sum(|sketch| sketch.sampled_rows),
         has_integers: sketches.iter().any(|sketch| sketch.has_integers),
         distinct: merge_distinct(&parts(|sketch| &sketch.distinct))?,
@@ -104,7 +106,9 @@ pub(crate) fn merge_summaries(start_us: i64, summaries: &[&Summary]) -> Result<S
     let features = summaries.iter().map(|summary| summary.features.len()).max().unwrap_or(0);
     let feature = |index: usize| merge(summaries.iter().filter_map(|summary| summary.features.get(index)));
     let rules = summaries.iter().map(|summary| summary.violations.len()).max().unwrap_or(0);
-    let violations = |index: usize| summaries.iter().filter_map(|summary| summary.violations.get(index)).sum();
+    let by_rule = |counts: fn(&Summary) -> &[u64]| {
+        (0..rules).map(|rule| summaries.iter().filter_map(|summary| counts(summary).get(rule)).sum()).collect()
+    };
     Ok(Summary {
         start_us,
         puts: summaries.iter().map(|summary| summary.puts).sum(),
@@ -112,7 +116,8 @@ pub(crate) fn merge_summaries(start_us: i64, summaries: &[&Summary]) -> Result<S
         features: (0..features).map(feature).collect::<Result<_, _>>()?,
         last_write_us: summaries.iter().map(|summary| summary.last_write_us).max().unwrap_or(0),
         newest_event_us: summaries.iter().filter_map(|summary| summary.newest_event_us).max(),
-        violations: (0..rules).map(violations).collect(),
+        violations: by_rule(|summary| &summary.violations),
+        unjudged: by_rule(|summary| &summary.unjudged),
     })
 }
 
@@ -152,16 +157,18 @@ pub(crate) fn null_share(sketch: &FeatureSketch) -> f64 {
     sketch.nulls as f64 / (sketch.nulls + sketch.values) as f64
 }
 
-/// Describes a sketch of `rows` rows, or of a sample of them. `None` if no row was sampled. Unless the feature
+/// Describes a sketch of `rows` rows, or of a sample of them. `None` if no sampled row sets the feature. Unless the feature
 /// `is_measured`, its numbers are left out.
 pub(crate) fn distribution(
     sketch: &FeatureSketch,
     rows: u64,
     is_measured: bool,
 ) -> Result<Option<Distribution>, Error> {
-    if sketch.sampled_rows == 0 {
+    let set = sketch.values + sketch.nulls;
+    if set == 0 {
         return Ok(None);
     }
+    let that_set = |rows: u64| (u128::from(rows) * u128::from(set)).div_ceil(u128::from(set + sketch.unset)) as u64;
     let ranks: Vec<f64> = (0..=QUANTILE_STEPS).map(|step| f64::from(step) / f64::from(QUANTILE_STEPS)).collect();
     let (keys, categories) =
         (if is_measured { quantile_keys(sketch, &ranks)? } else { Vec::new() }, categories(sketch)?);
@@ -174,8 +181,8 @@ pub(crate) fn distribution(
     };
     let (is_sample, frequent) = (sketch.sampled_rows < rows, categories.shares.into_iter().take(FREQUENT_VALUES_SHOWN));
     Ok(Some(Distribution {
-        rows,
-        sampled_rows: sketch.sampled_rows,
+        rows: that_set(rows),
+        sampled_rows: that_set(sketch.sampled_rows),
         null_share: null_share(sketch),
         distinct_values: distinct_values.min(sketch.sampled_rows).min(sketch.values),
         quantiles: keys.iter().map(|key| number_of(sketch, *key)).collect(),

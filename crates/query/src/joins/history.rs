@@ -35,7 +35,7 @@ use crate::tables::valid_rows::{self, is_restore};
 #[derive(Clone)]
 pub(super) struct History {
     pub(super) group: Arc<FeatureGroup>,
-    table: Arc<dyn TableProvider>,
+    pub(super) table: Arc<dyn TableProvider>,
     /// `None` if the group has no table yet.
     pub(super) version: Option<OfflineTable>,
     pub(super) spec: JoinSpec,

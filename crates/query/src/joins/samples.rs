@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering::Relaxed;
 use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::{SchemaRef, TimestampMicrosecondType};
 use futures::TryStreamExt;
-use granary_offline_store::{EVENT_TIME, OfflineTable};
+use granary_offline_store::{EVENT_TIME, FEATURES, OfflineTable};
 use granary_proto::internal::{RowSample, TrainingSample};
 use granary_statistics::RowSampler;
 use granary_types::{EventTime, Feature, FeatureGroup, FeatureOrdinal};
@@ -65,7 +65,7 @@ impl Samples {
         self.first_cut_off_us = times_us().flatten().fold(self.first_cut_off_us, i64::min);
         self.last_cut_off_us = times_us().flatten().fold(self.last_cut_off_us, i64::max);
         for JoinSampler { key, features, sampler } in self.joins.values_mut() {
-            sampler.push(rows.column(*key), times_us(), &rows.columns()[features.clone()])?;
+            sampler.push(rows.column(*key), times_us(), &rows.columns()[features.clone()], None)?;
         }
         Ok(())
     }
@@ -105,13 +105,15 @@ impl Samples {
         let features: Vec<_> = used.into_iter().filter_map(|ordinal| group.schema.by_ordinal(ordinal)).collect();
         let mut columns = vec![group.record_identifier_feature().name.as_str(), EVENT_TIME];
         columns.extend(features.iter().map(|feature| feature.name.as_str()));
+        let end = columns.len();
+        columns.extend(histories[0].table.schema().index_of(FEATURES).map(|_| FEATURES));
         let mut sampler = RowSampler::new(group, features.iter().map(|feature| feature.ordinal).collect());
         if first_us <= self.last_cut_off_us {
             let mut puts =
                 histories[0].puts(&self.plan.session, table, (first_us, self.last_cut_off_us), &columns).await?;
             while let Some(rows) = puts.try_next().await? {
                 let times_us = rows.column(1).as_primitive::<TimestampMicrosecondType>();
-                sampler.push(rows.column(0), times_us.iter(), &rows.columns()[2..])?;
+                sampler.push(rows.column(0), times_us.iter(), &rows.columns()[2..end], rows.columns().get(end))?;
             }
         }
         Ok(sampler.finish())
