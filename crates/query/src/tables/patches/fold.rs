@@ -38,7 +38,7 @@ pub(crate) enum Fold {
     /// The newest event with the record's values just before a time, if the record exists then.
     Latest { end_us: i64 },
     /// For each patch or update before a time, a later write of the preceding put, with the new values. A patch without such a
-    /// put is an event of its own. With `as_known`, a correction counts only once all that it has is written.
+    /// put is an event of its own. With `as_known`, a correction counts only once it is written.
     Corrections { until_us: i64, as_known: bool },
 }
 
@@ -200,8 +200,16 @@ impl Folder {
     ) {
         let end = if let Fold::Latest { end_us } = self.fold { i128::from(end_us) * 1_000 } else { i128::MAX };
         let is_written = |row: usize| i128::from(events[row].stamp) < end;
+        let mut rows = Vec::from_iter(rows.filter(|row| is_written(*row) || !self.counts_from_write(&events[*row])));
+        if let Fold::Corrections { .. } = self.fold {
+            // The corrections of one event follow each other as they begin to count.
+            for run in rows.chunk_by_mut(|_, next| events[*next].named.is_some()) {
+                let corrected = run.iter().position(|row| events[*row].operation == Operation::Put).unwrap_or(0);
+                run[corrected + 1..].sort_by_key(|row| self.counts_from(&events[*row]));
+            }
+        }
         let mut state = State::default();
-        for row in rows.filter(|row| is_written(*row) || !self.counts_from_write(&events[*row])) {
+        for row in rows {
             let event = &events[row];
             if event.operation == Operation::Reset {
                 let stays =
@@ -230,17 +238,28 @@ impl Folder {
     fn add(&self, state: &mut State, events: &[Event], row: usize) {
         let event = &events[row];
         match &event.named {
+            Some(older) if state.setters.events().any(|setter| setter > row) => {
+                let features = self.group.schema.features().iter().map(|feature| feature.ordinal);
+                let features =
+                    Vec::from_iter(features.filter(|it| older.sets(*it) && state.setters.of(*it) < Some(row)));
+                state.setters.patch(&features, row);
+            }
             Some(patch) if !patch.is_update => state.setters.patch(&patch.features, row),
             _ => state.setters.set_all((event.operation == Operation::Put).then_some(row)),
         }
-        let waits = matches!(self.fold, Fold::Corrections { as_known: true, .. }) || self.counts_from_write(event);
-        let time = event.time.clamp(i64::MIN.into(), i64::MAX.into()) as i64;
-        let counts_from = if waits { time.max(event.stamp) } else { time };
+        let counts_from = self.counts_from(event);
         (state.corrected, state.counts_from) = match state.corrected.filter(|_| event.named.is_some()) {
             Some((put, count)) => (Some((put, count + 1)), counts_from.max(state.counts_from)),
             None => ((event.operation == Operation::Put).then_some((row, 0)), counts_from),
         };
         state.events.push(row);
+    }
+
+    /// The first cut-off that sees an event.
+    fn counts_from(&self, event: &Event) -> i64 {
+        let waits = matches!(self.fold, Fold::Corrections { as_known: true, .. }) || self.counts_from_write(event);
+        let time = event.time.clamp(i64::MIN.into(), i64::MAX.into()) as i64;
+        if waits { time.max(event.stamp) } else { time }
     }
 
     fn counts_from_write(&self, event: &Event) -> bool {
