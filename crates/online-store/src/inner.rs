@@ -11,6 +11,7 @@ use tokio::sync::{Notify, Semaphore};
 use crate::state_digest::DigestHistory;
 use crate::state_machine::control::Control;
 use crate::state_machine::dedup::DedupWindow;
+use crate::state_machine::group_cells::ForgottenUntil;
 use crate::state_machine::slots::Slots;
 use crate::state_machine::views::OpenViews;
 use crate::storage::checkpointer_state::{CheckpointerState, Driver, Worker};
@@ -30,6 +31,8 @@ pub(crate) struct Inner {
     pub(crate) slots: RwLock<Arc<Slots>>,
     /// The same for the open views.
     pub(crate) views: RwLock<Arc<OpenViews>>,
+    /// And for what the groups have forgotten.
+    pub(crate) forgotten_until: RwLock<Arc<ForgottenUntil>>,
     /// A copy of the end of the views' outbox, and what is notified when that end moves.
     pub(crate) outbox_end: AtomicU64,
     pub(crate) outbox_listener: OnceLock<Arc<Notify>>,
@@ -83,6 +86,7 @@ impl Inner {
             digests: Mutex::default(),
             slots: RwLock::default(),
             views: RwLock::default(),
+            forgotten_until: RwLock::default(),
             outbox_end: AtomicU64::new(0),
             outbox_listener: OnceLock::new(),
             change_log_bytes: AtomicU64::new(0),
@@ -109,6 +113,9 @@ impl Inner {
     pub(crate) fn update_copies(&self, control: &Control) {
         if !Arc::ptr_eq(&self.views.read(), &control.views.open) {
             *self.views.write() = Arc::clone(&control.views.open);
+        }
+        if !Arc::ptr_eq(&self.forgotten_until.read(), &control.groups.forgotten_until) {
+            *self.forgotten_until.write() = Arc::clone(&control.groups.forgotten_until);
         }
         if !Arc::ptr_eq(&self.slots.read(), &control.slots) {
             *self.slots.write() = Arc::clone(&control.slots);

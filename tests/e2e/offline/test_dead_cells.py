@@ -57,6 +57,9 @@ def test_space_comes_back_and_nothing_forgotten_is_served(tmp_path):
         with pytest.raises(ClientError, match="watermark, which is 2024-01-03"):
             # The last sweep may not have reached this cell yet. Until then the put loses against the delete.
             wait_until(lambda: put("soft"), 60, "the put is refused")
+        read = lambda *at: server.run("get-features", "--with=users:trips", "user_id=soft", *at)
+        earlier = read(f"--at={day(1)}")
+        assert "has forgotten" in earlier.stdout + earlier.stderr and "has forgotten" not in read().stdout
         load([f"{user},{day(1)},2," for user in ["soft", "online-only", "hard", "new", *range(20)]])
         server.granary("feature-group", "revert", "users", "--written-between", since, until, "--apply")
         get = lambda user: runtime.get_record(FeatureGroupName="users", RecordIdentifierValueAsString=str(user))

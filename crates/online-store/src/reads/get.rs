@@ -107,6 +107,10 @@ impl Inner {
                         Some(complete_from) => RowResult { complete_from, ..self.result(key, cell, &[]) },
                         None => status(Status::ViewNotReady),
                     },
+                    Some(Ok(None)) => {
+                        let forgotten_until = self.forgotten_until.read().get(&record.feature_group).copied();
+                        RowResult { forgotten_until: forgotten_until.unwrap_or(0), ..status(Status::NotFound) }
+                    }
                     Some(cell) => self.result(key, cell, projection),
                     None => return,
                 },

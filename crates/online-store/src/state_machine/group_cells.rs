@@ -4,6 +4,7 @@
 //! of the dead cells which the shard has forgotten.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use granary_proto::internal::{GroupCells, LoadPiece, RecentMaximum};
@@ -16,23 +17,32 @@ const DAY_SECONDS: u64 = 86_400;
 
 /// A part of the control state.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct CellsByGroup(BTreeMap<u32, GroupCells>);
+pub(crate) struct CellsByGroup {
+    groups: BTreeMap<u32, GroupCells>,
+    /// Derived from `groups`.
+    pub(crate) forgotten_until: Arc<ForgottenUntil>,
+}
+
+/// For each group that has forgotten a cell: the time, in nanoseconds, after which no such record has changed.
+pub(crate) type ForgottenUntil = BTreeMap<u32, u64>;
 
 impl CellsByGroup {
     pub(crate) fn from_wire(groups: Vec<GroupCells>) -> Self {
-        Self(groups.into_iter().map(|group| (group.feature_group, group)).collect())
+        let mut forgotten_until = Arc::default();
+        groups.iter().for_each(|group| note_forgotten(&mut forgotten_until, group));
+        Self { groups: groups.into_iter().map(|group| (group.feature_group, group)).collect(), forgotten_until }
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &GroupCells> {
-        self.0.values()
+        self.groups.values()
     }
 
     pub(crate) fn get(&self, group: FeatureGroupId) -> Option<&GroupCells> {
-        self.0.get(&group.0)
+        self.groups.get(&group.0)
     }
 
     pub(crate) fn of(&mut self, FeatureGroupId(feature_group): FeatureGroupId) -> &mut GroupCells {
-        self.0.entry(feature_group).or_insert_with(|| GroupCells { feature_group, ..GroupCells::default() })
+        self.groups.entry(feature_group).or_insert_with(|| GroupCells { feature_group, ..GroupCells::default() })
     }
 
     /// Counts a cell. `is_first` says that its record had none.
@@ -64,13 +74,13 @@ impl CellsByGroup {
     }
 
     pub(crate) fn retain(&mut self, is_kept: impl Fn(u32) -> bool) {
-        self.0.retain(|group, _| is_kept(*group));
+        self.groups.retain(|group, _| is_kept(*group));
     }
 
     /// Takes the highest watermarks and maxima of the shards whose cells a restore has brought.
     pub(crate) fn inherit(&mut self, earlier: &[GroupCells]) {
         // A restored cell is no new record, and its age is no lateness.
-        self.0.values_mut().for_each(|group| group.lateness = None);
+        self.groups.values_mut().for_each(|group| group.lateness = None);
         for old in earlier {
             let group = self.of(FeatureGroupId(old.feature_group));
             (group.watermark, group.watermark_nanos) =
@@ -83,6 +93,7 @@ impl CellsByGroup {
                 old.inspect(|old| raise(maximum, old.day * DAY_SECONDS, old.of_day.max(old.of_day_before)));
             }
         }
+        self.groups.values().for_each(|group| note_forgotten(&mut self.forgotten_until, group));
     }
 
     /// Raises the watermark past a dead cell.
@@ -98,39 +109,48 @@ impl CellsByGroup {
             group.online_only_watermark = group.online_only_watermark.max(time.map(EventTime::seconds));
         }
         v12::note_forgotten(group, dead);
+        note_forgotten(&mut self.forgotten_until, &self.groups[&cell::group_id(key).0]);
     }
 
     /// Makes the loads that a hard delete may outrank look for it in the history.
-    pub(crate) fn forget_hard_delete(&mut self, group: FeatureGroupId, delete: Version) {
-        let group = self.of(group);
+    pub(crate) fn forget_hard_delete(&mut self, id: FeatureGroupId, delete: Version) {
+        let group = self.of(id);
         group.forgotten_stamp = group.forgotten_stamp.max(delete.stamp.0);
         group.forgotten_time = group.forgotten_time.max(delete.event_time.seconds());
+        note_forgotten(&mut self.forgotten_until, &self.groups[&id.0]);
     }
 
     /// The last change of a cell that the shard has forgotten; 0 if there is none.
     pub(crate) fn forgotten_stamp(&self, group: FeatureGroupId) -> u64 {
-        self.0.get(&group.0).map_or(0, |group| group.forgotten_stamp)
+        self.groups.get(&group.0).map_or(0, |group| group.forgotten_stamp)
     }
 
     /// The newest event time of the group's forgotten versions.
     pub(crate) fn watermark(&self, group: FeatureGroupId) -> Option<EventTime> {
-        watermark_of(self.0.get(&group.0)?)
+        watermark_of(self.groups.get(&group.0)?)
     }
 
     /// The second of the newest forgotten event that the history lacks.
     pub(crate) fn online_only_watermark(&self, group: FeatureGroupId) -> Option<i64> {
-        self.0.get(&group.0)?.online_only_watermark
+        self.groups.get(&group.0)?.online_only_watermark
     }
 
     /// Whether a forgotten cell that the load has not checked may outrank a row of a piece.
     pub(crate) fn may_outrank(&self, piece: &LoadPiece, Version { event_time, stamp }: Version) -> bool {
-        self.0.get(&piece.feature_group).filter(|group| group.forgotten_stamp > piece.checked_until).is_some_and(
+        self.groups.get(&piece.feature_group).filter(|group| group.forgotten_stamp > piece.checked_until).is_some_and(
             |group| {
                 let counts_hard_deletes = piece.heeds_all_deletes || group.forgotten_stamp >= stamp.0;
                 watermark_of(group) > Some(event_time)
                     || counts_hard_deletes && group.forgotten_time >= event_time.seconds()
             },
         )
+    }
+}
+
+fn note_forgotten(until: &mut Arc<ForgottenUntil>, group: &GroupCells) {
+    if group.forgotten_stamp > 0 {
+        let end_of_second = u64::try_from(group.forgotten_time + 1).unwrap_or(0).saturating_mul(1_000_000_000);
+        Arc::make_mut(until).insert(group.feature_group, group.forgotten_stamp.max(end_of_second));
     }
 }
 

@@ -65,5 +65,10 @@ fn check_unchanged_since(found: &RowResult, at: EventTime) -> Result<(), Error> 
             "the record has changed after {at}, and the online store has only its latest values: use a training set"
         )));
     }
+    if i128::from(found.forgotten_until) > at.nanos() {
+        return Err(Error::invalid(format!(
+            "the record may have ended after {at}, and the online store has forgotten such records: use a training set"
+        )));
+    }
     Ok(())
 }
