@@ -99,12 +99,14 @@ fn entities(lists: &BTreeMap<String, RepeatedValue>) -> Result<Columns<'_>, Erro
                 Some(Val::StringVal(text)) => Value::Text(Cow::Borrowed(text)),
                 Some(Val::Int32Val(number)) => Value::Integer((*number).into()),
                 Some(Val::Int64Val(number) | Val::UnixTimestampVal(number)) => Value::Integer(*number),
-                Some(Val::DoubleVal(number)) => Value::Number(*number),
-                Some(Val::FloatVal(number)) => Value::Number((*number).into()),
+                Some(Val::DoubleVal(number)) => Value::Number(*number, None),
+                Some(Val::FloatVal(number)) => Value::Number((*number).into(), None),
                 Some(Val::BoolVal(value)) => Value::Bool(*value),
-                Some(Val::DoubleListVal(list)) => Value::List(list.val.iter().copied().map(Value::Number).collect()),
+                Some(Val::DoubleListVal(list)) => {
+                    Value::List(list.val.iter().map(|number| Value::Number(*number, None)).collect())
+                }
                 Some(Val::FloatListVal(list)) => {
-                    Value::List(list.val.iter().map(|number| Value::Number((*number).into())).collect())
+                    Value::List(list.val.iter().map(|number| Value::Number((*number).into(), None)).collect())
                 }
                 _ => return Err(Error::invalid(format!("a value of {name:?} is neither a text nor a number"))),
             };

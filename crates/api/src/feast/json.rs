@@ -107,7 +107,7 @@ fn write_key_value(out: &mut Vec<u8>, value: &Value<'_>, kind: Option<FeatureTyp
         (_, Value::Null | Value::List(_)) => json(out, &()),
         (_, Value::Bool(value)) => json(out, value),
         (_, Value::Integer(number)) => json(out, number),
-        (_, Value::Number(number)) => json(out, number),
+        (_, Value::Number(number, _)) => json(out, number),
         (_, Value::Text(text)) => json(out, &**text),
     }
 }

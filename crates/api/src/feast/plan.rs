@@ -387,7 +387,7 @@ pub(super) fn part_types(group: &FeatureGroup) -> impl Iterator<Item = FeatureTy
 pub(super) fn key_text<'a>(name: &str, value: &'a Value<'_>, kind: FeatureType) -> Result<Cow<'a, str>, Error> {
     let text = match (kind, value) {
         (FeatureType::Integral, value) => value.integer().map(|number| number.to_string().into()),
-        (FeatureType::Fractional, Value::Number(_)) => Some(value.to_string().into()),
+        (FeatureType::Fractional, Value::Number(..)) => Some(value.to_string().into()),
         (_, Value::Integer(number)) => Some(number.to_string().into()),
         (_, Value::Text(text)) => Some(Cow::Borrowed(&**text)),
         _ => None,

@@ -2,12 +2,14 @@
 
 use std::borrow::Cow;
 use std::fmt;
+use std::marker::PhantomData;
 
 use granary_types::NumberText;
 use granary_types::feature_group::FEATURE_COUNT_MAX;
 use granary_types::number::FLOAT64_INEXACT_FROM;
 use serde::de::{Error, MapAccess, SeqAccess, Visitor};
 use serde::{Deserialize, Deserializer};
+use serde_json::value::RawValue;
 
 /// The most lists in one request: one for each feature of the largest group, and some that are not features.
 const COLUMN_COUNT_MAX: usize = FEATURE_COUNT_MAX + 100;
@@ -41,7 +43,7 @@ impl GetOnlineFeatures<'_> {
 pub(super) struct WriteToOnlineStore<'a> {
     #[serde(borrow)]
     pub(super) feature_view_name: Text<'a>,
-    #[serde(borrow)]
+    #[serde(borrow, deserialize_with = "columns::<_, Written>")]
     pub(super) df: Columns<'a>,
 }
 
@@ -50,7 +52,7 @@ pub(super) struct WriteToOnlineStore<'a> {
 pub(super) struct Push<'a> {
     #[serde(borrow)]
     pub(super) push_source_name: Text<'a>,
-    #[serde(borrow)]
+    #[serde(borrow, deserialize_with = "columns::<_, Written>")]
     pub(super) df: Columns<'a>,
     /// By default all stores of each group.
     pub(super) to: Option<PushTo>,
@@ -76,7 +78,8 @@ pub(super) enum Value<'a> {
     Null,
     Bool(bool),
     Integer(i64),
-    Number(f64),
+    /// In a write, with its digits, which a String keeps.
+    Number(f64, Option<&'a str>),
     Text(Cow<'a, str>),
     List(Vec<Self>),
 }
@@ -87,7 +90,7 @@ impl Value<'_> {
         match self {
             Self::Integer(number) => Some(*number),
             Self::Text(text) => text.parse().ok(),
-            Self::Number(number) if number.fract() == 0.0 && number.abs() < FLOAT64_INEXACT_FROM => {
+            Self::Number(number, _) if number.fract() == 0.0 && number.abs() < FLOAT64_INEXACT_FROM => {
                 Some(*number as i64)
             }
             _ => None,
@@ -101,7 +104,7 @@ impl fmt::Display for Value<'_> {
             Self::Null => f.write_str("null"),
             Self::Bool(value) => value.fmt(f),
             Self::Integer(value) => value.fmt(f),
-            Self::Number(value) => f.write_str(NumberText::default().fraction(*value)),
+            Self::Number(value, _) => f.write_str(NumberText::default().fraction(*value)),
             Self::Text(value) => write!(f, "{value:?}"),
             Self::List(_) => f.write_str("a list"),
         }
@@ -122,29 +125,61 @@ impl Columns<'_> {
 
 impl<'de: 'a, 'a> Deserialize<'de> for Columns<'a> {
     fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
-        struct ColumnsVisitor;
-        impl<'de> Visitor<'de> for ColumnsVisitor {
-            type Value = Columns<'de>;
+        columns::<D, Value<'de>>(from)
+    }
+}
 
-            fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-                f.write_str("lists of values by name")
-            }
+/// Parses lists of `V` by name.
+fn columns<'de, D: Deserializer<'de>, V: Deserialize<'de> + Into<Value<'de>>>(
+    from: D,
+) -> Result<Columns<'de>, D::Error> {
+    struct ColumnsVisitor<V>(PhantomData<V>);
+    impl<'de, V: Deserialize<'de> + Into<Value<'de>>> Visitor<'de> for ColumnsVisitor<V> {
+        type Value = Columns<'de>;
 
-            fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Columns<'de>, M::Error> {
-                let mut columns: Vec<(Cow<'de, str>, Vec<Value<'de>>)> = Vec::new();
-                while let Some((Text(name), values)) = map.next_entry()? {
-                    if columns.iter().any(|(known, _)| *known == name) {
-                        return Err(M::Error::custom(format_args!("{name:?} is given twice")));
-                    }
-                    if columns.len() == COLUMN_COUNT_MAX {
-                        return Err(M::Error::custom(format_args!("more than {COLUMN_COUNT_MAX} lists")));
-                    }
-                    columns.push((name, values));
-                }
-                Ok(Columns(columns))
-            }
+        fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+            f.write_str("lists of values by name")
         }
-        from.deserialize_map(ColumnsVisitor)
+
+        fn visit_map<M: MapAccess<'de>>(self, mut map: M) -> Result<Columns<'de>, M::Error> {
+            let mut columns: Vec<(Cow<'de, str>, Vec<Value<'de>>)> = Vec::new();
+            while let Some((Text(name), values)) = map.next_entry::<_, Vec<V>>()? {
+                if columns.iter().any(|(known, _)| *known == name) {
+                    return Err(M::Error::custom(format_args!("{name:?} is given twice")));
+                }
+                if columns.len() == COLUMN_COUNT_MAX {
+                    return Err(M::Error::custom(format_args!("more than {COLUMN_COUNT_MAX} lists")));
+                }
+                columns.push((name, values.into_iter().map(Into::into).collect()));
+            }
+            Ok(Columns(columns))
+        }
+    }
+    from.deserialize_map(ColumnsVisitor::<V>(PhantomData))
+}
+
+/// A value of a write, whose numbers have their digits.
+struct Written<'a>(Value<'a>);
+
+impl<'a> From<Written<'a>> for Value<'a> {
+    fn from(written: Written<'a>) -> Self {
+        written.0
+    }
+}
+
+impl<'de> Deserialize<'de> for Written<'de> {
+    fn deserialize<D: Deserializer<'de>>(from: D) -> Result<Self, D::Error> {
+        let scalar = |raw: &'de RawValue| match serde_json::from_str(raw.get())? {
+            Value::Number(number, _) => Ok(Value::Number(number, Some(raw.get()))),
+            other => Ok(other),
+        };
+        let value = match <&RawValue>::deserialize(from)? {
+            list if list.get().starts_with('[') => serde_json::from_str::<Vec<_>>(list.get())
+                .and_then(|elements| elements.into_iter().map(scalar).collect())
+                .map(Value::List),
+            raw => scalar(raw),
+        };
+        value.map(Self).map_err(D::Error::custom)
     }
 }
 
@@ -175,7 +210,7 @@ impl<'de: 'a, 'a> Deserialize<'de> for Value<'a> {
             }
 
             fn visit_f64<E>(self, value: f64) -> Result<Value<'de>, E> {
-                Ok(Value::Number(value))
+                Ok(Value::Number(value, None))
             }
 
             fn visit_borrowed_str<E>(self, value: &'de str) -> Result<Value<'de>, E> {

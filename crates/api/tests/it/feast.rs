@@ -1,9 +1,11 @@
 //! Feast's API, without Feast itself. `tests/e2e/feast/test_feast.py` compares the responses with Feast's.
 
+use axum::body::Body;
+use axum::http::Request;
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, OpenApi};
-use crate::sagemaker::{control, orders, runtime};
+use crate::sagemaker::{control, orders, runtime, send};
 
 async fn api(cluster: &Cluster) -> OpenApi {
     let api = cluster.api().await;
@@ -52,6 +54,22 @@ async fn statuses_say_why_a_value_is_missing() {
         ],
     });
     assert_eq!(found, (200, expected));
+}
+
+#[tokio::test]
+async fn a_string_keeps_the_digits_of_a_pushed_number() {
+    let cluster = Cluster::start().await;
+    let (api, mut group) = (cluster.api().await, orders());
+    group["FeatureDefinitions"][2]["FeatureType"] = json!("String");
+    group["Tags"] = json!([{"Key": "feast_push_source", "Value": "trips"}]);
+    assert_eq!(control(&api, "CreateFeatureGroup", group).await.status, 200);
+    let at = r#""2024-01-01 00:00:00""#;
+    let frame = format!(r#"{{"id": ["a", "b"], "total": [1.10, 123456789012345678901234], "at": [{at}, {at}]}}"#);
+    let body = Body::from(format!(r#"{{"push_source_name": "trips", "df": {frame}}}"#));
+    assert_eq!(send(&api, Request::post("/push").body(body).expect("a request")).await.status, 200);
+    let ask = json!({"features": ["orders:total"], "entities": {"id": ["a", "b"]}});
+    let (_, found) = post(&api, "/get-online-features", ask).await;
+    assert_eq!(found["results"][1]["values"], json!(["1.10", "123456789012345678901234"]));
 }
 
 #[tokio::test]

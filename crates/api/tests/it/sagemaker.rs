@@ -14,7 +14,7 @@ pub(crate) struct Answer {
     pub(crate) body: Value,
 }
 
-async fn send(api: &OpenApi, request: Request<Body>) -> Answer {
+pub(crate) async fn send(api: &OpenApi, request: Request<Body>) -> Answer {
     let response = api.clone().oneshot(request).await.expect("infallible");
     let header = |name: &str| response.headers().get(name).and_then(|value| value.to_str().ok()).map(str::to_owned);
     let (status, error_type, request_id) = (response.status(), header("x-amzn-errortype"), header("x-amzn-requestid"));
