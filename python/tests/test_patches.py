@@ -13,6 +13,7 @@ import pyarrow as pa
 import pytest
 
 import granary_client as granary
+from conftest import wait_until
 
 HOUR, DAY = dt.timedelta(hours=1), dt.timedelta(days=1)
 FEATURES = ["a", "b", "c"]
@@ -116,6 +117,41 @@ def test_random_histories_follow_the_rule_also_after_kills(seed: int, tmp_path: 
             assert trained(store, "g", labels, look_back=look_back) == [model(events, *it, look_back) for it in labels]
 
 
+@pytest.mark.filterwarnings("ignore::granary_client.OnlyNullsWarning")
+def test_random_histories_with_hard_deletes_follow_the_rule_after_values_have_expired(
+    store: granary.DevStore, group: granary.FeatureGroup
+) -> None:
+    dice, ids, events = random.Random(3), [f"r{number}" for number in range(10)], list[Event]()
+    end = now().replace(microsecond=0) + dt.timedelta(seconds=3)
+    for number in range(120):
+        way, id, at = dice.choice(["put", "merge"] * 4 + ["hard"]), dice.choice(ids), START + dice.randrange(9) * DAY
+        if way == "hard":
+            group.delete(id, now(), hard=True)
+            events = [it for it in events if it.id != id]
+            continue
+        names = FEATURES if way == "put" else dice.sample(FEATURES, 1)
+        events.append(Event(id, at, dict.fromkeys(names, number), dice.choice([end - at, 99 * DAY, 99 * DAY])))
+        group.put([{"id": id, "at": at} | events[-1].values], merge=way == "merge", ttl=events[-1].ttl)
+    wait_until(lambda: now() > end, "the short lives have ended")
+    expected = [model(events, id, now()) for id in ids]
+    assert expected != [model(events, id, START + 9 * DAY) for id in ids]
+    assert served(store, group.name, ids) == latest(store, group.name, ids) == expected
+    assert trained(store, group.name, [(id, now()) for id in ids]) == expected
+
+
+def test_statistics_take_no_copy_for_a_value(store: granary.DevStore, group: granary.FeatureGroup) -> None:
+    group.expect("a <= 5", "nulls(a) <= 40%", "c is not null")
+    group.put([{"id": "x", "at": START, "a": 9, "b": None, "c": 1}, {"id": "y", "at": START, "c": 1}])
+    group.put([{"id": id, "at": START + dt.timedelta(seconds=1), "b": 1} for id in ("x", "y", "new")], merge=True)
+    profile = group.profile()
+    written = [profile.features[name].written for name in FEATURES]
+    assert [it and (it.rows, it.null_share) for it in written] == [(2, 0.5), (5, 0.4), (2, 0)]
+    details = ["violated by 1 of 2 puts", "1 of 2 puts have no value (50.0%)", "violated by 0 of 2 puts"]
+    assert [it.observed for it in profile.expectations] == details
+    nulls = store.sql(f"""SELECT sum(nulls) AS n FROM "{group.name}$statistics" WHERE feature = 'a'""")
+    assert nulls.dicts() == [{"n": 1}]
+
+
 def test_an_update_without_a_time_counts_from_its_write(store: granary.DevStore, group: granary.FeatureGroup) -> None:
     group.put({"id": "x", "at": START, "a": 0, "b": 1})
     group.update("x", {"a": 3})
@@ -149,6 +185,21 @@ def test_in_a_window_a_patch_corrects_its_put(store: granary.DevStore, group: gr
     rows = store.training_set(labels, [name], cut_off="cut").select(["total_7d", "n_7d"]).to_pylist()
     assert rows == [{"total_7d": total, "n_7d": 1} for total in (40, 50, 50)]
     assert store.features([name], {"c": [7]}).arrow().to_pylist() == rows[-1:]
+
+
+def test_in_a_window_a_late_patch_delays_no_patch_that_was_known(
+    store: granary.DevStore, group: granary.FeatureGroup
+) -> None:
+    name, at = f"{group.name}_sums", now() - 5 * HOUR
+    sums = "sum(a) OVER last ('7d') AS x, sum(b) OVER last ('7d') AS y"
+    store.define(f"CREATE FEATURE VIEW {name} AS SELECT c, {sums} FROM {group.name} GROUP BY c")
+    group.put({"id": "x", "at": at, "a": 40, "b": 1, "c": 7})
+    group.update("x", {"at": at + 2 * HOUR, "a": 50})
+    between = now()
+    group.update("x", {"at": at + HOUR, "a": 45, "b": 2})
+    labels = pa.table({"c": [7, 7], "cut": [between, now()]})
+    rows = store.training_set(labels, [name], cut_off="cut", only_written_by_cut_off=True)
+    assert rows.select(["x_7d", "y_7d"]).to_pylist() == [{"x_7d": 50, "y_7d": 1}, {"x_7d": 50, "y_7d": 2}]
 
 
 def test_a_put_that_is_older_than_a_hard_delete_counts_from_its_write(

@@ -176,6 +176,17 @@ def test_rejected_messages_are_kept_and_replayed_once(granary, broker):
     assert [it["offset"] for it in granary.rejected("picky")] == [offset for _, offset in places[:5]]
 
 
+def test_a_message_beyond_the_horizon_is_rejected_and_can_be_replayed(granary, broker):
+    topic = broker.create_topic()
+    broker.send(topic, [*events([0]), *events([1], at=time_text(int(time.time()) + 86_400))])
+    granary.define(group("ahead"), source("ahead", topic))
+    assert granary.numbers("ahead") == [0]
+    assert ["granary_horizon" in it["reason"] for it in granary.rejected("ahead")] == [True]
+    granary.run("feature-group", "tag", "ahead", "granary_horizon=2d")
+    wait_until(lambda: granary.source("replay", "ahead")["replayed"], PATIENCE, "the horizon has reached the replay")
+    assert (granary.numbers("ahead"), granary.rejected("ahead")) == ([0, 1], [])
+
+
 def test_a_replay_replaces_earlier_writes_and_no_later_ones(granary, broker):
     topic, later = broker.create_topic(), "2024-01-02T00:00:00.000000001Z"
     good = lambda key, n, at=TIME: {"id": key, "at": at, "n": n}

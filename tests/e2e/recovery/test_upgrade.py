@@ -12,6 +12,7 @@ import itertools
 import json
 import os
 import pathlib
+import random
 import signal
 import statistics
 import subprocess
@@ -203,6 +204,47 @@ def test_data_of_a_release_is_complete_and_takes_writes(archive, tmp_path):
         check_cards(site, data.PAYMENTS, 2024)
         start(site.compactor, site.query, site.consumer)
         check_everything(site.connect(), stored_ledger())
+
+
+def test_random_histories_on_the_records_of_a_release_follow_the_rule(tmp_path):
+    archive, dice, names = ARCHIVES / "0.1.0.tar.xz", random.Random(1), ("trips", "city", "tier")
+    events = [it for it in data.USER_EVENTS if it["id"] not in DELETED]
+    ids = sorted({it["id"] for it in events})
+
+    def model(key, at):
+        history = sorted((it for it in events if it["id"] == key and it["at"] <= at), key=lambda it: it["at"])
+        values = {}
+        for event in history:
+            values = (values if event.get("is_patch") else {}) | event
+        return [values.get(name) for name in names]
+
+    with site_for(archive, tmp_path) as site:
+        site.unpack(archive).start().connect()
+        wait_until(lambda: has_newest_cluster_version(site), PATIENCE, "the cluster version has risen")
+        for number in range(24):
+            way, name = dice.choice(["put", "load", "merge", "merge", "delete"]), dice.choice(names)
+            values = {"trips": number, "city": f"city {number}", "tier": f"tier {number}"}
+            values = {"merge": {name: values[name]}, "delete": {}}.get(way, values)
+            row = {"id": dice.choice(ids), "at": day(dice.randint(1, 9))} | values
+            (site.directory / f"{number}.jsonl").write_text(json.dumps(row))
+            site.run(*{
+                "put": ["ingest", f"{number}.jsonl", "--group=users"],
+                "load": ["load", "users", f"{number}.jsonl"],
+                "merge": ["load", "users", f"{number}.jsonl", f"--merge={name}"],
+                "delete": ["delete", "users", row["id"], f"--event-time={row['at']}"],
+            }[way])
+            events.append(row | {"is_patch": way == "merge"})
+
+        values_of = lambda row: [row.get(name) for name in names]
+        served, latest = ({int(it["id"]): it for it in rows} for rows in (online(site, "users"), site.sql("SELECT * FROM latest(users)")))
+        for key in ids:
+            expected = model(key, day(9))
+            assert values_of(latest.get(key, {})) == expected
+            assert values_of(served.get(key, {})) == [it if it is None else as_text(it) for it in expected]
+        labels = list(itertools.product(ids, map(day, range(1, 10))))
+        (site.directory / "labels.csv").write_text("id,cut\n" + "".join(f"{key},{at}\n" for key, at in labels))
+        trained = site.run("training-set", "--spine-file=labels.csv", "--cut-off=cut", "--with=users")
+        assert [values_of(it) for it in trained] == [model(*it) for it in labels]
 
 
 def test_an_upgrade_gives_a_horizon_only_to_groups_with_rows_from_the_future(tmp_path):

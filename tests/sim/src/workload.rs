@@ -205,7 +205,8 @@ impl ClientTask {
         }
     }
 
-    /// Replaces the value and the event time, and leaves the feature `kept` as it is.
+    /// Replaces the value and the event time, and leaves the feature `kept` as it is: in the first group as SageMaker's update
+    /// does, and in the second by a patch.
     async fn update(&mut self) {
         let (group, key, event_time, id) = (self.group(), self.key(), self.event_time(), self.write_id());
         let value = format!("v{}", self.shared.values.fetch_add(1, Ordering::SeqCst));
@@ -220,10 +221,15 @@ impl ClientTask {
             write_id: Some(id),
             timeout: Some(Duration::from_secs(4)),
         };
-        let change = Change::Update { value };
+        let is_patch = group == GROUPS[1];
+        let change = if is_patch { Change::Patch { value } } else { Change::Update { value } };
         let call = WriteCall { key: Key::new(group, key), change, event_time, write_id: hex(id) };
         let router = self.router.clone();
-        self.write(id, call, || router.renew_record(command.clone())).await;
+        if is_patch {
+            self.write(id, call, || router.update_record(command.clone())).await;
+        } else {
+            self.write(id, call, || router.renew_record(command.clone())).await;
+        }
     }
 
     /// Lists a group in pages of two records. For the checkers this is a linearizable read of every key.

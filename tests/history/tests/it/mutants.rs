@@ -242,14 +242,18 @@ fn detects_row_with_a_wrong_value() {
 
 /// The positions of the rows that updates wrote.
 fn updates(history: &History, operations: &Operations) -> Vec<usize> {
+    rows_of(history, operations, |change| matches!(change, Change::Update { .. }))
+}
+
+fn rows_of(history: &History, operations: &Operations, is_wanted: fn(&Change) -> bool) -> Vec<usize> {
     let writes = operations.keys.values().flat_map(|key| &key.writes);
-    let updates = writes.filter(|write| matches!(write.call.change, Change::Update { .. }));
-    let ids: Vec<&str> = updates.map(|write| write.call.write_id.as_str()).collect();
-    let is_update = |index: &usize| {
+    let ids: Vec<&str> =
+        writes.filter(|write| is_wanted(&write.call.change)).map(|write| write.call.write_id.as_str()).collect();
+    let is_of_write = |index: &usize| {
         let EventKind::TableRow(row) = &history.events[*index].kind else { return false };
         ids.contains(&row.write_id.as_str())
     };
-    rows(history).into_iter().filter(is_update).collect()
+    rows(history).into_iter().filter(is_of_write).collect()
 }
 
 #[test]
@@ -281,6 +285,19 @@ fn detects_update_of_a_missing_record() {
         row(history, index).sequence = 0;
         Some(())
     });
+}
+
+#[test]
+fn detects_patch_with_a_stale_copy_or_of_a_missing_record() {
+    let faults: [fn(&mut TableRow); 2] = [|row| row.kept = Some("of a put before".to_owned()), |row| row.sequence = 0];
+    for fault in faults {
+        assert_caught(Rule::UpdateBase, |history, operations, rng| {
+            let patches = rows_of(history, operations, |change| matches!(change, Change::Patch { .. }));
+            let index = *(!patches.is_empty()).then(|| rng.pick(&patches))?;
+            fault(row(history, index));
+            Some(())
+        });
+    }
 }
 
 #[test]

@@ -62,6 +62,7 @@ fn apply(state: &mut State, write: &WriteCall) -> bool {
     let is_live = current.is_some_and(|(_, value)| value.is_some());
     match &write.change {
         Change::Update { .. } if is_older || !is_live => return false,
+        Change::Patch { .. } if !is_live => return false,
         Change::HardDelete if is_older && is_live => return false,
         Change::HardDelete => drop(state.remove(&write.key)),
         _ if is_older => {}
@@ -162,7 +163,10 @@ impl System {
         let change = match kind {
             0 => Change::SoftDelete,
             1..=3 if key.key.starts_with(HARD_DELETE_PREFIX) => Change::HardDelete,
-            9 => Change::Update { value: format!("v{id}") },
+            8 | 9 if key.group == GROUPS[1] && !key.key.starts_with(HARD_DELETE_PREFIX) => {
+                Change::Patch { value: format!("v{id}") }
+            }
+            8 | 9 => Change::Update { value: format!("v{id}") },
             _ => Change::Put { value: format!("v{id}") },
         };
         // Puts sometimes have equal event times; deletes never share theirs.
@@ -294,6 +298,14 @@ impl System {
         }
     }
 
+    /// The value of the put or delete that precedes a patch by event time, whenever it was written.
+    fn value_before(&self, patch: &WriteCall, sequence: u64) -> Option<String> {
+        let writes = (1..).zip(&self.log).map(|(sequence, (_, write))| ((write.event_time, sequence), write));
+        let whole = writes.filter(|(_, it)| it.key == patch.key && !matches!(it.change, Change::Patch { .. }));
+        let before = whole.filter(|(version, _)| *version < (patch.event_time, sequence));
+        before.max_by_key(|(version, _)| *version)?.1.change.value().cloned()
+    }
+
     fn end(&mut self) {
         self.record(EventKind::Mark(Mark::Healed));
         self.step += LAG_STEPS;
@@ -319,6 +331,7 @@ impl System {
             let (base, is_stale) = (current.get(&write.key), |at: &i64| *at > write.event_time);
             let kept = match (&write.change, base) {
                 (Change::Update { .. }, Some((_, kept))) => kept.clone(),
+                (Change::Patch { .. }, _) => self.value_before(&write, sequence),
                 _ => value.clone(),
             };
             if write.change == Change::HardDelete {
