@@ -148,8 +148,8 @@ def test_statistics_take_no_copy_for_a_value(store: granary.DevStore, group: gra
     assert [it and (it.rows, it.null_share) for it in written] == [(2, 0.5), (5, 0.4), (2, 0)]
     details = ["violated by 1 of 2 puts", "1 of 2 puts have no value (50.0%)", "violated by 0 of 2 puts"]
     assert [it.observed for it in profile.expectations] == details
-    nulls = store.sql(f"""SELECT sum(nulls) AS n FROM "{group.name}$statistics" WHERE feature = 'a'""")
-    assert nulls.dicts() == [{"n": 1}]
+    nulls = store.sql(f"""SELECT sum(puts) AS puts, sum(nulls) AS n FROM "{group.name}$statistics" WHERE feature = 'a'""")
+    assert nulls.dicts() == [{"puts": 2, "n": 1}]
 
 
 def test_an_update_without_a_time_counts_from_its_write(store: granary.DevStore, group: granary.FeatureGroup) -> None:
@@ -187,19 +187,40 @@ def test_in_a_window_a_patch_corrects_its_put(store: granary.DevStore, group: gr
     assert store.features([name], {"c": [7]}).arrow().to_pylist() == rows[-1:]
 
 
-def test_in_a_window_a_late_patch_delays_no_patch_that_was_known(
+def sums(events: list[Event], id: str) -> dict[str, int]:
+    """The rule for a window: a patch corrects the preceding put, and is an event of its own only without one."""
+    rows: dict[dt.datetime, dict[str, int | None]] = {}
+    last = None
+    for event in sorted((it for it in events if it.id == id), key=lambda it: it.at):
+        if "c" in event.values or last is None:
+            last = rows[event.at] = {}
+        last |= event.values
+    return {f"{it}_90d": sum(row.get(it) or 0 for row in rows.values()) for it in "ab"} | {"n_90d": len(rows)}
+
+
+def test_in_a_window_a_late_write_changes_nothing_that_was_known(
     store: granary.DevStore, group: granary.FeatureGroup
 ) -> None:
-    name, at = f"{group.name}_sums", now() - 5 * HOUR
-    sums = "sum(a) OVER last ('7d') AS x, sum(b) OVER last ('7d') AS y"
-    store.define(f"CREATE FEATURE VIEW {name} AS SELECT c, {sums} FROM {group.name} GROUP BY c")
-    group.put({"id": "x", "at": at, "a": 40, "b": 1, "c": 7})
-    group.update("x", {"at": at + 2 * HOUR, "a": 50})
-    between = now()
-    group.update("x", {"at": at + HOUR, "a": 45, "b": 2})
-    labels = pa.table({"c": [7, 7], "cut": [between, now()]})
-    rows = store.training_set(labels, [name], cut_off="cut", only_written_by_cut_off=True)
-    assert rows.select(["x_7d", "y_7d"]).to_pylist() == [{"x_7d": 50, "y_7d": 1}, {"x_7d": 50, "y_7d": 2}]
+    dice, ids, name = random.Random(4), [f"r{number}" for number in range(30)], f"{group.name}_sums"
+    columns = ", ".join(f"{it} OVER last ('90d') AS {to}" for it, to in [("sum(a)", "a"), ("sum(b)", "b"), ("count(*)", "n")])
+    store.define(f"CREATE FEATURE VIEW {name} AS SELECT id, {columns} FROM {group.name} GROUP BY id")
+    events, labels, expected = list[Event](), [], []
+    for _ in range(7):
+        ways = {id: dice.choice(["abc", "a", "b"]) for id in ids}
+        for way in set(ways.values()):
+            chosen = [id for id in ids if ways[id] == way]
+            new = [Event(id, START + dice.randrange(5) * DAY, {it: dice.randrange(999) for it in way}, DAY) for id in chosen]
+            group.put([{"id": it.id, "at": it.at} | it.values for it in new], merge=way != "abc")
+            events += new
+        labels += [{"id": id, "cut": now()} for id in ids]
+        expected += [sums(events, id) for id in ids]
+
+    def found(labels: list[dict[str, Any]], **options: Any) -> list[dict[str, int]]:
+        rows = store.training_set(pa.Table.from_pylist(labels), [name], cut_off="cut", **options).to_pylist()
+        return [{column: row[column] or 0 for column in expected[0]} for row in rows]
+
+    assert found(labels, only_written_by_cut_off=True) == expected
+    assert found(labels[-len(ids) :]) == expected[-len(ids) :]
 
 
 def test_a_put_that_is_older_than_a_hard_delete_counts_from_its_write(

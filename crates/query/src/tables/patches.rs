@@ -2,6 +2,7 @@
 //!
 //! A first scan finds the records with patches. Only their rows are sorted, and pass [`fold`].
 
+mod corrections;
 pub(crate) mod fold;
 pub(crate) mod records;
 

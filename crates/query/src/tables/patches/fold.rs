@@ -3,11 +3,13 @@
 use std::ops::Range;
 use std::sync::Arc;
 
-use arrow::array::{Array, ArrayRef, AsArray, Int64Array, RecordBatch, UInt32Array};
+use arrow::array::{Array, ArrayRef, AsArray, BooleanArray, Int64Array, RecordBatch, Scalar, UInt32Array};
+use arrow::compute::kernels::zip::zip;
 use arrow::compute::{cast, concat_batches, take};
 use arrow::datatypes::{DataType, Field, Int32Type, Int64Type, Schema, SchemaRef};
 use datafusion::catalog::Session;
 use datafusion::catalog::streaming::StreamingTable;
+use datafusion::common::ScalarValue;
 use datafusion::datasource::provider_as_source;
 use datafusion::error::Result;
 use datafusion::execution::memory_pool::MemoryConsumer;
@@ -22,9 +24,10 @@ use granary_offline_store::{
     EVENT_NANOS, EVENT_TIME, EXPIRES_AT, FEATURES, IS_DELETED, IS_ONLINE, Named, OPERATION, Operation, SEQUENCE,
     WRITE_STAMP,
 };
-use granary_types::FeatureGroup;
 use granary_types::setters::Setters;
+use granary_types::{FeatureGroup, FeatureOrdinal};
 
+use super::corrections::{Correction, corrections};
 use crate::repeats::record_hashes;
 
 /// The column with the first cut-off, in nanoseconds, at which a result of [`Fold::Corrections`] counts.
@@ -112,25 +115,21 @@ impl PartitionStream for Folder {
 }
 
 /// A row without its values. Times are nanoseconds.
-struct Event {
+pub(super) struct Event {
     time: i128,
-    stamp: i64,
-    operation: Operation,
-    named: Option<Arc<Named>>,
+    pub(super) stamp: i64,
+    pub(super) operation: Operation,
+    pub(super) named: Option<Arc<Named>>,
     expires_at: Option<i128>,
     /// Whether the online store has taken it also after a hard delete with a newer event time.
     is_written_online: bool,
 }
 
-/// A record after some of its events.
-#[derive(Default)]
-struct State {
-    setters: Setters<usize>,
-    /// The put that patches correct, or else the first patch; and the number of its corrections.
-    corrected: Option<(usize, i64)>,
-    counts_from: i64,
-    /// The events that no hard delete has ended.
-    events: Vec<usize>,
+impl Event {
+    /// The features that it sets, if it is a patch.
+    pub(super) fn patched(&self) -> Option<&[FeatureOrdinal]> {
+        self.named.as_ref().filter(|named| !named.is_update).map(|named| &named.features[..])
+    }
 }
 
 /// The rows of a result, by the rows of the input from which they have their columns.
@@ -143,6 +142,8 @@ struct Picks {
     expiries: Vec<Option<u32>>,
     stamps: Vec<i64>,
     counts_from: Vec<i64>,
+    /// Whether the row deletes its event.
+    deletes: Vec<bool>,
 }
 
 impl Folder {
@@ -158,17 +159,18 @@ impl Folder {
         let (events, features) =
             (self.events(batch)?, Vec::from_iter(self.schema.fields().iter().filter_map(value_of)));
         let mut picks = Picks { values: vec![Vec::new(); features.len()], ..Picks::default() };
-        let mut pick = |row: usize, state: &State, read_at: Option<i128>, stamp: i64| {
+        let mut pick = |Correction { row, setters, stamp, counts_from }: Correction<'_>, read_at: Option<i128>| {
             let is_fresh = |row: &usize| events[*row].expires_at.zip(read_at).is_none_or(|(end, time)| time < end);
-            if state.setters.events().any(|row| is_fresh(&row)) {
+            if setters.is_none_or(|setters| setters.events().any(|row| is_fresh(&row))) {
                 for (rows, feature) in picks.values.iter_mut().zip(&features) {
-                    rows.push(state.setters.of(*feature).filter(is_fresh).map(|row| row as u32));
+                    rows.push(setters.and_then(|it| it.of(*feature)).filter(is_fresh).map(|row| row as u32));
                 }
-                let last = state.setters.events().max_by_key(|row| events[*row].expires_at.unwrap_or(i128::MAX));
+                let expiry = |row: &usize| events[*row].expires_at.unwrap_or(i128::MAX);
                 picks.rows.push(row as u32);
-                picks.expiries.push(last.map(|row| row as u32));
+                picks.expiries.push(setters.and_then(|it| it.events().max_by_key(expiry)).map(|row| row as u32));
                 picks.stamps.push(stamp);
-                picks.counts_from.push(state.counts_from);
+                picks.counts_from.push(counts_from);
+                picks.deletes.push(setters.is_none());
             }
         };
         let (records, mut first) = (record_hashes(column(batch, &self.group.record_identifier_feature().name)), 0);
@@ -179,7 +181,13 @@ impl Folder {
         let (rows, mut values) = (UInt32Array::from(picks.rows), picks.values.into_iter());
         let result = |field: &Arc<Field>| {
             let take_rows = |rows: &UInt32Array| take(column(batch, field.name()), rows, None);
+            let in_deletes = |value: ScalarValue| {
+                let value = Scalar::new(cast(&value.to_array()?, field.data_type())?);
+                zip(&BooleanArray::from(picks.deletes.clone()), &value, &take_rows(&rows)?)
+            };
             match field.name().as_str() {
+                OPERATION => in_deletes(Operation::Delete.as_str().into()),
+                IS_DELETED => in_deletes(true.into()),
                 COUNTS_FROM => Ok(Arc::new(Int64Array::from(picks.counts_from.clone())) as ArrayRef),
                 WRITE_STAMP => Ok(Arc::new(Int64Array::from(picks.stamps.clone())) as ArrayRef),
                 EXPIRES_AT => take_rows(&picks.expiries.clone().into()),
@@ -191,68 +199,40 @@ impl Folder {
         Ok(RecordBatch::try_new(Arc::clone(&self.schema), columns)?)
     }
 
-    /// Calls `pick` for each result, with its row, its record, the time at which values have expired, and its stamp.
-    fn fold_record(
-        &self,
-        events: &[Event],
-        rows: Range<usize>,
-        pick: &mut impl FnMut(usize, &State, Option<i128>, i64),
-    ) {
+    /// Calls `pick` for each result, with the time at which values have expired.
+    fn fold_record(&self, events: &[Event], rows: Range<usize>, pick: &mut impl FnMut(Correction<'_>, Option<i128>)) {
         let end = if let Fold::Latest { end_us } = self.fold { i128::from(end_us) * 1_000 } else { i128::MAX };
         let is_written = |row: usize| i128::from(events[row].stamp) < end;
-        let mut rows = Vec::from_iter(rows.filter(|row| is_written(*row) || !self.counts_from_write(&events[*row])));
-        if let Fold::Corrections { .. } = self.fold {
-            // The corrections of one event follow each other as they begin to count.
-            for run in rows.chunk_by_mut(|_, next| events[*next].named.is_some()) {
-                let corrected = run.iter().position(|row| events[*row].operation == Operation::Put).unwrap_or(0);
-                run[corrected + 1..].sort_by_key(|row| self.counts_from(&events[*row]));
-            }
+        let rows = rows.filter(|row| is_written(*row) || !self.counts_from_write(&events[*row]));
+        if let Fold::Corrections { until_us, .. } = self.fold {
+            let rows = in_order_of_effect(events, rows).into_iter();
+            let rows = rows.map(|row| (row, self.counts_from(&events[row])));
+            let rows = rows.filter(|(_, counts_from)| counts_from.div_euclid(1_000) < until_us);
+            return corrections(&self.group, events, rows, |correction| pick(correction, None));
         }
-        let mut state = State::default();
+        let (mut setters, mut standing) = (Setters::default(), Vec::new());
+        let add = |setters: &mut Setters<usize>, row: usize| match events[row].patched() {
+            Some(features) => setters.patch(features, row),
+            None => setters.set_all((events[row].operation == Operation::Put).then_some(row)),
+        };
+        let mut pick = |row: usize, setters: &Setters<usize>, time| {
+            pick(Correction { row, setters: Some(setters), stamp: events[row].stamp, counts_from: 0 }, Some(time));
+        };
         for row in rows {
-            let event = &events[row];
-            if event.operation == Operation::Reset {
-                let stays =
-                    |it: &usize| events[*it].is_written_online && events[*it].stamp > event.stamp && is_written(*it);
-                let earlier = std::mem::take(&mut state).events;
-                earlier.into_iter().filter(stays).for_each(|row| self.add(&mut state, events, row));
+            add(&mut setters, row);
+            if events[row].operation == Operation::Reset {
+                standing.retain(|it| outlives(events, *it, row) && is_written(*it));
+                standing.iter().for_each(|row| add(&mut setters, *row));
                 continue;
             }
-            self.add(&mut state, events, row);
-            match (self.fold, &event.named, state.corrected) {
-                (Fold::Rows, Some(named), _) if !named.is_update => pick(row, &state, Some(event.time), event.stamp),
-                (Fold::Corrections { until_us, .. }, Some(_), Some((put, count)))
-                    if state.counts_from.div_euclid(1_000) < until_us =>
-                {
-                    // The stamps of writes are whole microseconds.
-                    pick(put, &state, None, events[put].stamp + count);
-                }
-                _ => {}
+            standing.push(row);
+            if self.fold == Fold::Rows && events[row].patched().is_some() {
+                pick(row, &setters, events[row].time);
             }
         }
-        if let (Fold::Latest { .. }, Some(&newest)) = (self.fold, state.events.last()) {
-            pick(newest, &state, Some(end), events[newest].stamp);
+        if let (Fold::Latest { .. }, Some(&newest)) = (self.fold, standing.last()) {
+            pick(newest, &setters, end);
         }
-    }
-
-    fn add(&self, state: &mut State, events: &[Event], row: usize) {
-        let event = &events[row];
-        match &event.named {
-            Some(older) if state.setters.events().any(|setter| setter > row) => {
-                let features = self.group.schema.features().iter().map(|feature| feature.ordinal);
-                let features =
-                    Vec::from_iter(features.filter(|it| older.sets(*it) && state.setters.of(*it) < Some(row)));
-                state.setters.patch(&features, row);
-            }
-            Some(patch) if !patch.is_update => state.setters.patch(&patch.features, row),
-            _ => state.setters.set_all((event.operation == Operation::Put).then_some(row)),
-        }
-        let counts_from = self.counts_from(event);
-        (state.corrected, state.counts_from) = match state.corrected.filter(|_| event.named.is_some()) {
-            Some((put, count)) => (Some((put, count + 1)), counts_from.max(state.counts_from)),
-            None => ((event.operation == Operation::Put).then_some((row, 0)), counts_from),
-        };
-        state.events.push(row);
     }
 
     /// The first cut-off that sees an event.
@@ -294,6 +274,24 @@ impl Folder {
         };
         Ok((0..batch.num_rows()).map(event).collect())
     }
+}
+
+/// Whether the online store has taken an event after a hard delete that is newer.
+fn outlives(events: &[Event], row: usize, reset: usize) -> bool {
+    events[row].is_written_online && events[row].stamp > events[reset].stamp
+}
+
+/// Moves each event behind the hard deletes that it outlives.
+fn in_order_of_effect(events: &[Event], rows: impl Iterator<Item = usize>) -> Vec<usize> {
+    let (mut ended, mut standing) = (Vec::new(), Vec::new());
+    for row in rows {
+        if events[row].operation == Operation::Reset {
+            ended.extend(standing.extract_if(.., |it| !outlives(events, *it, row)).chain([row]));
+        } else {
+            standing.push(row);
+        }
+    }
+    [ended, standing].concat()
 }
 
 fn column<'a>(batch: &'a RecordBatch, name: &str) -> &'a ArrayRef {
