@@ -211,7 +211,11 @@ fn text(feature: &Feature, value: &Value<'_>) -> Result<String, Error> {
             event_time_of(value).map_or_else(|_| text.to_string(), |time| time.to_string())
         }
         (_, Value::Text(text)) => text.clone().into_owned(),
+        (_, Value::Null | Value::List(_)) => {
+            return Err(Error::invalid(format!("an element of feature {:?} cannot be {value}", feature.name)));
+        }
         (FeatureType::String, Value::Number(_, Some(digits))) => (*digits).to_owned(),
+        (FeatureType::Integral, Value::Number(_, Some(digits))) if value.integer().is_none() => (*digits).to_owned(),
         (FeatureType::Bytes, _) => {
             return Err(Error::invalid(format!("feature {:?} takes bytes in Base64, got {value}", feature.name)));
         }

@@ -57,19 +57,26 @@ async fn statuses_say_why_a_value_is_missing() {
 }
 
 #[tokio::test]
-async fn a_string_keeps_the_digits_of_a_pushed_number() {
+async fn a_push_keeps_the_digits_of_a_number_and_refuses_what_it_would_change() {
     let cluster = Cluster::start().await;
     let (api, mut group) = (cluster.api().await, orders());
     group["FeatureDefinitions"][2]["FeatureType"] = json!("String");
+    let count = json!({"FeatureName": "count", "FeatureType": "Integral"});
+    let tags = json!({"FeatureName": "tags", "FeatureType": "String", "CollectionType": "List"});
+    group["FeatureDefinitions"].as_array_mut().expect("a list").extend([count, tags]);
     group["Tags"] = json!([{"Key": "feast_push_source", "Value": "trips"}]);
     assert_eq!(control(&api, "CreateFeatureGroup", group).await.status, 200);
-    let at = r#""2024-01-01 00:00:00""#;
-    let frame = format!(r#"{{"id": ["a", "b"], "total": [1.10, 123456789012345678901234], "at": [{at}, {at}]}}"#);
-    let body = Body::from(format!(r#"{{"push_source_name": "trips", "df": {frame}}}"#));
-    assert_eq!(send(&api, Request::post("/push").body(body).expect("a request")).await.status, 200);
-    let ask = json!({"features": ["orders:total"], "entities": {"id": ["a", "b"]}});
+    let refused = [("7", r#"["x", null]"#, 400), ("7", r#"[["x"]]"#, 400), ("9007199254740993.0", "[]", 400)];
+    for (count, tags, status) in refused.into_iter().chain([("7.0", "[2.50]", 200)]) {
+        let values = format!(r#""total": [1.10], "count": [{count}], "tags": [{tags}]"#);
+        let frame = format!(r#"{{"id": ["a"], "at": ["2024-01-01 00:00:00"], {values}}}"#);
+        let body = Body::from(format!(r#"{{"push_source_name": "trips", "df": {frame}}}"#));
+        assert_eq!(send(&api, Request::post("/push").body(body).expect("a request")).await.status, status);
+    }
+    let ask = json!({"features": ["orders:total", "orders:count", "orders:tags"], "entities": {"id": ["a"]}});
     let (_, found) = post(&api, "/get-online-features", ask).await;
-    assert_eq!(found["results"][1]["values"], json!(["1.10", "123456789012345678901234"]));
+    let values = [1, 2, 3].map(|feature| found["results"][feature]["values"][0].clone());
+    assert_eq!(values, [json!("1.10"), json!(7), json!(["2.50"])]);
 }
 
 #[tokio::test]
