@@ -10,7 +10,7 @@ use arrow::array::{
 use arrow::datatypes::{Float64Type, Int64Type, SchemaRef};
 use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
-use granary_proto::internal::{Summaries, Summary};
+use granary_proto::internal::{FeatureSketch, Summaries, Summary};
 use granary_proto::v1::Distribution;
 use granary_types::{Feature, FeatureGroup, FeatureOrdinal};
 
@@ -30,10 +30,20 @@ struct Row<'a> {
 }
 
 impl Row<'_> {
+    fn sketch(&self) -> Option<&FeatureSketch> {
+        self.hour.features.get(usize::from(self.feature.ordinal.0))
+    }
+
+    /// Without the patches of other features.
+    fn puts(&self) -> u64 {
+        let without_values = if self.sketch().is_some_and(|it| it.unset > 0) { 0 } else { self.hour.puts };
+        self.distribution.as_ref().map_or(without_values, |it| it.rows)
+    }
+
     /// Whether a column is not exact, also because a double cannot hold an integer.
     fn is_estimate(&self) -> bool {
         let is_rounded = |integer: &i64| *integer as f64 as i128 != i128::from(*integer);
-        let sampled = self.hour.features.get(usize::from(self.feature.ordinal.0)).map_or(0, |it| it.sampled_rows);
+        let sampled = self.sketch().map_or(0, |it| it.sampled_rows);
         self.distribution
             .as_ref()
             .map_or(self.hour.puts > sampled, |it| it.is_estimate || it.integer_quantiles.iter().any(is_rounded))
@@ -93,7 +103,7 @@ fn to_batch(rows: &[Row<'_>]) -> Result<RecordBatch, Error> {
     let mut columns: Vec<(&str, ArrayRef)> = vec![
         ("hour", Arc::new(hours.with_timezone("UTC"))),
         ("feature", Arc::new(StringArray::from_iter_values(rows.iter().map(|row| &row.feature.name)))),
-        ("puts", counts(&|row| Some(row.hour.puts))),
+        ("puts", counts(&|row| Some(row.puts()))),
         ("deletes", counts(&|row| Some(row.hour.deletes))),
         ("sampled_rows", counts(&|row| Some(row.distribution.as_ref().map_or(0, |it| it.sampled_rows)))),
         ("nulls", counts(&|row| row.distribution.as_ref().map(|it| (it.null_share * it.rows as f64).round() as u64))),
