@@ -188,16 +188,21 @@ def test_in_a_window_a_patch_corrects_its_put(store: granary.DevStore, group: gr
 
 
 def sums(events: list[Event], id: str) -> dict[str, int]:
-    """The rule for a window: a patch corrects the preceding put, and is an event of its own only without one."""
+    """The rule for a window: a patch corrects the preceding put, and is an event of its own without one or after a delete."""
     rows: dict[dt.datetime, dict[str, int | None]] = {}
     last = None
     for event in sorted((it for it in events if it.id == id), key=lambda it: it.at):
+        if not event.values:
+            last = None
+            rows.pop(event.at, None)
+            continue
         if "c" in event.values or last is None:
             last = rows[event.at] = {}
         last |= event.values
     return {f"{it}_90d": sum(row.get(it) or 0 for row in rows.values()) for it in "ab"} | {"n_90d": len(rows)}
 
 
+@pytest.mark.filterwarnings("ignore::granary_client.NotDeletedWarning")
 def test_in_a_window_a_late_write_changes_nothing_that_was_known(
     store: granary.DevStore, group: granary.FeatureGroup
 ) -> None:
@@ -206,11 +211,15 @@ def test_in_a_window_a_late_write_changes_nothing_that_was_known(
     store.define(f"CREATE FEATURE VIEW {name} AS SELECT id, {columns} FROM {group.name} GROUP BY id")
     events, labels, expected = list[Event](), [], []
     for _ in range(7):
-        ways = {id: dice.choice(["abc", "a", "b"]) for id in ids}
-        for way in set(ways.values()):
+        ways = {id: dice.choice(["abc", "a", "b", ""]) for id in ids}
+        for way in sorted(set(ways.values())):
             chosen = [id for id in ids if ways[id] == way]
             new = [Event(id, START + dice.randrange(5) * DAY, {it: dice.randrange(999) for it in way}, DAY) for id in chosen]
-            group.put([{"id": it.id, "at": it.at} | it.values for it in new], merge=way != "abc")
+            if way:
+                group.put([{"id": it.id, "at": it.at} | it.values for it in new], merge=way != "abc")
+            else:
+                for event in new:
+                    group.delete(event.id, event.at)
             events += new
         labels += [{"id": id, "cut": now()} for id in ids]
         expected += [sums(events, id) for id in ids]

@@ -68,9 +68,15 @@ pub(super) fn corrections(
     // By the place after their put or delete.
     let (mut runs, mut counts) = (BTreeMap::from([(0, Run::default())]), HashMap::new());
     for (place, (row, counts_from)) in rows {
+        let arrived = row;
         let mut report = |row: usize, run: Option<&Run>| {
             // A put keeps its own row. The stamps of writes are whole microseconds.
             let count = counts.entry(row).or_insert(i64::from(events[row].named.is_none()));
+            if *count == 0 && row != arrived {
+                // An event's only version counts from its write, but this patch has corrected another event until now.
+                found(Correction { row, setters: None, stamp: events[row].stamp, counts_from: 0 });
+                *count = 1;
+            }
             let stamp = events[row].stamp + std::mem::replace(count, *count + 1);
             found(Correction { row, setters: run.map(|run| &run.setters), stamp, counts_from });
         };
