@@ -90,6 +90,12 @@ impl Value<'_> {
         match self {
             Self::Integer(number) => Some(*number),
             Self::Text(text) => text.parse().ok(),
+            // A double may have lost the fraction.
+            Self::Number(_, Some(digits))
+                if !digits.contains(['e', 'E']) && !digits.trim_end_matches('0').ends_with('.') =>
+            {
+                digits.parse().ok()
+            }
             Self::Number(number, _) if number.fract() == 0.0 && number.abs() < FLOAT64_INEXACT_FROM => {
                 Some(*number as i64)
             }

@@ -64,9 +64,16 @@ async fn a_push_keeps_the_digits_of_a_number_and_refuses_what_it_would_change() 
     let count = json!({"FeatureName": "count", "FeatureType": "Integral"});
     let tags = json!({"FeatureName": "tags", "FeatureType": "String", "CollectionType": "List"});
     group["FeatureDefinitions"].as_array_mut().expect("a list").extend([count, tags]);
+    group["OnlineStoreConfig"]["StorageType"] = json!("InMemory");
+    group.as_object_mut().expect("an object").remove("OfflineStoreConfig");
     group["Tags"] = json!([{"Key": "feast_push_source", "Value": "trips"}]);
     assert_eq!(control(&api, "CreateFeatureGroup", group).await.status, 200);
-    let refused = [("7", r#"["x", null]"#, 400), ("7", r#"[["x"]]"#, 400), ("9007199254740993.0", "[]", 400)];
+    let refused = [
+        ("7", r#"["x", null]"#, 400),
+        ("7", r#"[["x"]]"#, 400),
+        ("9007199254740993.0", "[]", 400),
+        ("4503599627370497.5", "[]", 400),
+    ];
     for (count, tags, status) in refused.into_iter().chain([("7.0", "[2.50]", 200)]) {
         let values = format!(r#""total": [1.10], "count": [{count}], "tags": [{tags}]"#);
         let frame = format!(r#"{{"id": ["a"], "at": ["2024-01-01 00:00:00"], {values}}}"#);
