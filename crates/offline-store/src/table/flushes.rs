@@ -1,7 +1,7 @@
 //! Follows the commits of flushes without loading their files.
 //!
 //! delta-rs goes through all files of a table to load one more commit. A compactor needs only the transactions, so its
-//! handle stays at the loaded version and remembers the last flush or rewrite after it, until something else is committed.
+//! handle stays at the loaded version and remembers the last flush after it, until something else is committed.
 
 use std::sync::Arc;
 
@@ -60,7 +60,7 @@ impl OfflineTable {
         self.last_flush.as_ref().map_or(self.version(), |transactions| transactions.table_version)
     }
 
-    /// The transactions after a file of the log, if it is the next commit, and one of Granary that only adds or combines files.
+    /// The transactions after a file of the log, if it is the next commit, and one of Granary that only adds files.
     async fn read_flush(&self, file: &LogFile) -> Result<Option<Transactions>, Error> {
         if !file.is_commit_of(self.followed_version() + 1) {
             return Ok(None);
@@ -74,7 +74,6 @@ impl OfflineTable {
                     is_own |= transaction.app_id == CHECKSUM;
                     transactions.by_application.insert(transaction.app_id, transaction.version);
                 }
-                Action::Remove(remove) if !remove.data_change => {}
                 Action::Add(_) | Action::CommitInfo(_) => {}
                 _ => return Ok(None),
             }

@@ -36,7 +36,7 @@ async fn a_commit_moves_the_offsets_of_all_its_streams() {
 }
 
 #[tokio::test]
-async fn a_writer_follows_flushes_and_rewrites_without_loading_files_and_loads_all_other_commits() {
+async fn a_writer_follows_flushes_without_loading_files_and_loads_all_other_commits() {
     let (store, group) = (FaultyStore::default(), group());
     let warehouse = warehouse(Arc::new(store.clone())).await;
     let [mut table, mut other] =
@@ -54,7 +54,7 @@ async fn a_writer_follows_flushes_and_rewrites_without_loading_files_and_loads_a
             other.refresh().await.expect("refreshed");
             assert_eq!(crate::optimize::rewrite(&mut other).await.expect("optimized").removed_files, 3);
             table.follow_flushes().await.expect("followed");
-            assert_eq!(table.version(), 0);
+            assert_eq!(table.version(), 4);
             set_property(&mut other, "team", Some("risk")).await;
             table.follow_flushes().await.expect("followed");
             assert_eq!(table.version(), 5);
