@@ -16,6 +16,8 @@ pub struct Promises {
     /// Reads of a session never see less than its earlier reads. Granary does not promise this: its sessions cover
     /// writes only.
     pub monotonic_reads: bool,
+    /// The rows are those of the files, where a patch has the copies of when it was written. SQL corrects these.
+    pub raw_rows: bool,
 }
 
 /// How much there was to check. Without it, a report without violations could mean that nothing was looked at.
@@ -76,7 +78,7 @@ pub fn check(history: &History, promises: Promises) -> Result<Report, InvalidHis
         None => unchecked.push("durability and final equality: the history has no final mark"),
     }
     violations.extend(log_order(&operations));
-    match offline(history, &operations) {
+    match offline(history, &operations, promises.raw_rows) {
         Some(found) => violations.extend(found),
         None => unchecked.push("the offline store: no table was read"),
     }

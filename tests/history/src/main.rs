@@ -14,8 +14,9 @@ fn main() -> ExitCode {
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     let (file, promises) = match arguments.as_slice() {
         ["check", file] => (*file, Promises::default()),
-        ["check", "--monotonic-reads", file] => (*file, Promises { monotonic_reads: true }),
-        _ => return exit_with(2, "usage: granary-history check [--monotonic-reads] FILE"),
+        ["check", "--monotonic-reads", file] => (*file, Promises { monotonic_reads: true, raw_rows: false }),
+        ["check", "--raw-rows", file] => (*file, Promises { monotonic_reads: false, raw_rows: true }),
+        _ => return exit_with(2, "usage: granary-history check [--monotonic-reads | --raw-rows] FILE"),
     };
     let history = match read(file) {
         Ok(history) => history,

@@ -23,13 +23,13 @@ struct Tables<'a> {
 /// Every acknowledged write has exactly one row, every write of unknown outcome at most one, and every expired record
 /// one expiry marker. The rows contain what was written. Streams have no gaps up to the offset that all groups have
 /// reached, and no row is past its table's offset.
-pub fn offline(history: &History, operations: &Operations) -> Option<Vec<Violation>> {
+pub fn offline(history: &History, operations: &Operations, raw_rows: bool) -> Option<Vec<Violation>> {
     let tables = read_tables(history);
     if tables.rows.is_empty() && tables.offsets.is_empty() && !tables.complete {
         return None;
     }
     let mut violations = check_exactly_once(&tables, operations);
-    violations.extend(check_updates(&tables, operations));
+    violations.extend(check_updates(&tables, operations, raw_rows));
     violations.extend(check_gaps(&tables));
     violations.extend(check_offsets(&tables));
     Some(violations)
@@ -159,7 +159,7 @@ impl<'a> CurrentRecord<'a> {
 
 /// Checks the record that each update was applied to, which is the one right before it in its stream: it existed, was
 /// not newer than the update, and had the same value in the feature that the update does not name.
-fn check_updates(tables: &Tables<'_>, operations: &Operations) -> Vec<Violation> {
+fn check_updates(tables: &Tables<'_>, operations: &Operations, raw_rows: bool) -> Vec<Violation> {
     let changes: BTreeMap<&str, &Change> = operations
         .keys
         .values()
@@ -168,19 +168,24 @@ fn check_updates(tables: &Tables<'_>, operations: &Operations) -> Vec<Violation>
         .collect();
     let mut rows: Vec<_> = tables.rows.iter().collect();
     rows.sort_by_key(|row| (&row.1.stream, row.1.sequence));
-    let mut records: BTreeMap<&Key, CurrentRecord<'_>> = BTreeMap::new();
+    let mut records: BTreeMap<&Key, [CurrentRecord<'_>; 2]> = BTreeMap::new();
     let mut found = Vec::new();
     for &row in &rows {
         let Some(change) = changes.get(row.1.write_id.as_str()) else { continue };
-        let current = records.entry(&row.1.key).or_default();
+        let [current, without_patches] = records.entry(&row.1.key).or_default();
         if matches!(change, Change::Patch { .. }) {
             let record = rows.iter().filter(|it| it.1.key == row.1.key);
-            let base = base_of_patch(row.1, record.filter_map(|it| Some((*it, *changes.get(&*it.1.write_id)?))));
+            let base = match raw_rows {
+                true => without_patches.live_row.filter(|put| put.1.event_time <= row.1.event_time),
+                false => base_of_patch(row.1, record.filter_map(|it| Some((*it, *changes.get(&*it.1.write_id)?)))),
+            };
             if current.live_row.is_none() || base.and_then(|base| base.1.kept.as_ref()) != row.1.kept.as_ref() {
                 let claim = "a patch was applied to a missing record, or lacks the other feature of the preceding put";
                 let evidence = [row].into_iter().chain(base).map(describe_row).collect();
                 found.push(Violation::new(Rule::UpdateBase, Some(&row.1.key), claim, evidence));
             }
+        } else {
+            without_patches.apply(change, row);
         }
         if matches!(change, Change::Update { .. }) {
             let base = current.live_row.filter(|base| base.1.event_time <= row.1.event_time);

@@ -60,7 +60,7 @@ pub(crate) fn run(seed: u64, seconds: u64, views: bool, file: Option<&Path>) -> 
         run.failures.push(format!("{error:#}"));
     }
     let history = recorder.finish()?;
-    let report = match granary_history::check(&history, Promises::default()) {
+    let report = match granary_history::check(&history, Promises { raw_rows: true, ..Promises::default() }) {
         Ok(report) => {
             if report.counts.acknowledged >= WRITES_WITH_UPDATES && report.counts.updated == 0 {
                 run.failures.push("no update was acknowledged".to_owned());

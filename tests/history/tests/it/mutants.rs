@@ -411,7 +411,7 @@ fn monotonic_reads_are_checked_only_when_promised() {
         end(&mut history, process, returned(value));
     }
     assert!(check(&history, Promises::default()).expect("a valid history").holds());
-    let report = check(&history, Promises { monotonic_reads: true }).expect("a valid history");
+    let report = check(&history, Promises { monotonic_reads: true, ..Promises::default() }).expect("a valid history");
     assert_eq!(report.violations.iter().map(|violation| violation.rule).collect::<Vec<_>>(), [Rule::Session]);
 }
 
