@@ -3,6 +3,7 @@
 //! A first scan finds the records with patches. Only their rows are sorted, and pass [`fold`].
 
 mod corrections;
+mod event;
 pub(crate) mod fold;
 pub(crate) mod records;
 

@@ -9,7 +9,7 @@ use granary_offline_store::Operation;
 use granary_types::FeatureGroup;
 use granary_types::setters::Setters;
 
-use super::fold::Event;
+use super::event::Event;
 
 /// A version of the event in a row.
 pub(super) struct Correction<'a> {

@@ -24,10 +24,11 @@ use granary_offline_store::{
     EVENT_NANOS, EVENT_TIME, EXPIRES_AT, FEATURES, IS_DELETED, IS_ONLINE, Named, OPERATION, Operation, SEQUENCE,
     WRITE_STAMP,
 };
+use granary_types::FeatureGroup;
 use granary_types::setters::Setters;
-use granary_types::{FeatureGroup, FeatureOrdinal};
 
 use super::corrections::{Correction, corrections};
+use super::event::Event;
 use crate::repeats::record_hashes;
 
 /// The column with the first cut-off, in nanoseconds, at which a result of [`Fold::Corrections`] counts.
@@ -111,24 +112,6 @@ impl PartitionStream for Folder {
             Ok(())
         });
         Box::pin(RecordBatchStreamAdapter::new(Arc::clone(&self.schema), results))
-    }
-}
-
-/// A row without its values. Times are nanoseconds.
-pub(super) struct Event {
-    time: i128,
-    pub(super) stamp: i64,
-    pub(super) operation: Operation,
-    pub(super) named: Option<Arc<Named>>,
-    expires_at: Option<i128>,
-    /// Whether the online store has taken it also after a hard delete with a newer event time.
-    is_written_online: bool,
-}
-
-impl Event {
-    /// The features that it sets, if it is a patch.
-    pub(super) fn patched(&self) -> Option<&[FeatureOrdinal]> {
-        self.named.as_ref().filter(|named| !named.is_update).map(|named| &named.features[..])
     }
 }
 
