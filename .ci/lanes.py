@@ -50,7 +50,7 @@ LANES = [
     Lane("recovery", 4, f"{FORMATS} restore store*", "proto/ docs/operations/lost-cluster.md", tests="recovery/"),
     Lane("kafka", 8, "sources", "crates/*/src/*source", tests="kafka_sources/"),
     Lane("feast", 3, "api", "proto/feast/ crates/*/src/*feast", tests="feast/"),
-    Lane("other-e2e", 6, "cli client console granary loadgen server", "proto/granary/v1/", tests="*"),
+    Lane("other-e2e", 6, "cli client console granary loadgen server stream-client", "proto/granary/v1/", tests="*"),
     Lane("python", 8, "api cli client columns ingest query views", "python/ proto/granary/v1/"),
     Lane("docs", 6, "cli", "*.md docs/ tests/docs/ python/granary_client/ .ci/docs"),
     Lane("rustdoc", 3, "", "*.rs"),

@@ -11,6 +11,7 @@ use granary_loadgen::Histogram;
 use granary_proto::v1::feature_store_client::FeatureStoreClient;
 use granary_proto::v1::query_client::QueryClient;
 use granary_proto::v1::{self, ConsistencyLevel};
+use granary_stream_client::StreamClient;
 use prost::Message;
 use tokio::sync::OnceCell;
 use tonic::transport::Channel;
@@ -25,6 +26,7 @@ use crate::open_loop;
 use crate::options::{Load, SystemOptions};
 use crate::process::Process;
 use crate::requests::{Client, Puts, batch_get_record, check, get_features, get_record, write, write_columns};
+use crate::stream_client;
 
 /// The write load of [`Writes::Batches`], as a share of the cluster's capacity.
 const CAPACITY_SHARE: f64 = 0.2;
@@ -153,6 +155,8 @@ pub(crate) enum Op {
     DirectPutColumns {
         records: u64,
     },
+    /// Calls in the public stream.
+    Stream(stream_client::Op),
     /// The REST APIs.
     Json {
         shape: RestCall,
@@ -165,6 +169,7 @@ pub(crate) enum Op {
 pub(crate) struct Granary {
     deployment: Deployment,
     channels: Channels,
+    streams: Vec<StreamClient>,
     query: Option<Channel>,
     keys: u64,
     puts: Puts,
@@ -185,6 +190,7 @@ impl Granary {
             _ => launcher.one_process().await?,
         };
         let channels = Channels::connect_all(&deployment.routers, options.connections).await?;
+        let streams = stream_client::connect_all(&deployment.routers, options.connections)?;
         let query = match &deployment.query {
             Some(address) => Some(Channels::connect(format!("http://{address}"), 1).await?.first()),
             None => None,
@@ -196,6 +202,7 @@ impl Granary {
         let granary = Self {
             deployment,
             channels,
+            streams,
             query,
             keys,
             puts,
@@ -357,6 +364,7 @@ impl Granary {
             Op::DirectPutColumns { records } => {
                 direct_client::measure_put_columns(self.direct().await?, self.puts.clone(), records, load).await
             }
+            Op::Stream(op) => stream_client::measure(&self.streams, op, &self.puts, load).await,
             Op::Json { shape, records } => http::measure(&self.deployment.routers[0], shape, records, keys, load).await,
         }
     }

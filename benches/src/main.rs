@@ -28,6 +28,7 @@ mod requests;
 mod resp;
 mod rest_responses;
 mod rows;
+mod stream_client;
 mod systems;
 mod usage;
 mod windows;

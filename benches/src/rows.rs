@@ -6,7 +6,7 @@ use granary_proto::v1::ConsistencyLevel::{Eventual, Linearizable};
 use crate::granary::Cluster::{self, FrequentSnapshots, Large, Main, Processes, Second, Shards};
 use crate::granary::Writes;
 use crate::http::RestCall;
-use crate::{disk, echo, etcd, feast, granary, redis};
+use crate::{disk, echo, etcd, feast, granary, redis, stream_client};
 
 /// A system and the operation to measure.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,6 +71,7 @@ pub(crate) const ECHO_FEAST_100: Op = Op::Echo(echo::Op::Json { shape: RestCall:
 pub(crate) const SYNC: Op = Op::Disk(disk::Op::Sync);
 pub(crate) const RAFT_LOGS: Op = Op::Disk(disk::Op::RaftLog { logs: 3, records: 100 });
 
+pub(crate) const REDIS_ONE: Op = Op::Redis(redis::Op::HashAll { pipelined: 1 });
 pub(crate) const REDIS_ALL: Op = Op::Redis(redis::Op::HashAll { pipelined: 100 });
 pub(crate) const REDIS_FEW: Op = Op::Redis(redis::Op::HashFew { pipelined: 100 });
 pub(crate) const REDIS_PACKED_100: Op = Op::Redis(redis::Op::PackedMany { records: 100 });
@@ -86,6 +87,10 @@ const PUTS: granary::Op = granary::Op::PutMany { records: 100 };
 pub(crate) const PROCESSES_GET: Op = Op::Granary(Processes, RECORD);
 pub(crate) const PROCESSES_GET_100: Op = Op::Granary(Processes, COLUMNS);
 pub(crate) const PROCESSES_PUT: Op = Op::Granary(Processes, granary::Op::Put);
+pub(crate) const STREAM_GET: Op = Op::Granary(Processes, granary::Op::Stream(stream_client::Op::Record));
+pub(crate) const STREAM_GET_100: Op =
+    Op::Granary(Processes, granary::Op::Stream(stream_client::Op::Columns { records: 100 }));
+pub(crate) const STREAM_PUT: Op = Op::Granary(Processes, granary::Op::Stream(stream_client::Op::Put));
 
 pub(crate) const GET_3_SHARDS: Op = Op::Granary(Shards(3), COLUMNS);
 pub(crate) const GET_DEFAULT_SHARDS: Op = Op::Granary(Second, COLUMNS);
@@ -109,12 +114,13 @@ pub(crate) const ROWS: &[Row] = &[
     row("echo: the same through a bare relay", RELAY, 64, 1),
     row("granary: get 1 x 50, linearizable", GET, 64, 1),
     row("separate processes: get 1 x 50", PROCESSES_GET, 64, 1),
+    row("separate processes, stream: get 1 x 50", STREAM_GET, 64, 1),
     row("granary: get 1 x 50, eventual", Op::Granary(Main, granary::Op::Record { level: Eventual }), 64, 1),
     row("granary: get 1 x 50, always the same record", GET_HOT, 64, 1),
     row("granary: get 1 x 50 by column", GET_COLUMNS, 64, 1),
     row("direct client: get 1 x 50, linearizable", DIRECT, 64, 1),
     row("etcd: get, linearizable", ETCD_GET, 64, 1),
-    row("redis: HGETALL", Op::Redis(redis::Op::HashAll { pipelined: 1 }), 64, 1),
+    row("redis: HGETALL", REDIS_ONE, 64, 1),
     row("redis: HMGET of 5", Op::Redis(redis::Op::HashFew { pipelined: 1 }), 64, 1),
     row("redis: GET packed", Op::Redis(redis::Op::Packed { pipelined: 1 }), 64, 1),
     row("feast: SDK, 1 x 50", Op::Feast(feast::Op::Sdk { records: 1 }), 1, 1),
@@ -123,6 +129,7 @@ pub(crate) const ROWS: &[Row] = &[
     row("echo: the same 100 x 50 through a bare relay", RELAY_100, 16, 100),
     row("granary: get 100 x 50 by column", GET_100, 16, 100),
     row("separate processes: get 100 x 50 by column", PROCESSES_GET_100, 16, 100),
+    row("separate processes, stream: get 100 x 50 by column", STREAM_GET_100, 16, 100),
     row("granary: get 100 x 50 by record", Op::Granary(Main, granary::Op::Records { records: 100 }), 16, 100),
     row("direct client: get 100 x 50 by column", DIRECT_100, 16, 100),
     row(
@@ -167,6 +174,7 @@ pub(crate) const ROWS: &[Row] = &[
     row("redis: HSET, always synced, WAIT 1", REDIS_PUT, 256, 1),
     row("granary: put", PUT, 256, 1),
     row("separate processes: put", PROCESSES_PUT, 256, 1),
+    row("separate processes, stream: put", STREAM_PUT, 256, 1),
     row("direct client: put", DIRECT_PUT, 256, 1),
     row("disk: Raft log, 100 records an entry", Op::Disk(disk::Op::RaftLog { logs: 1, records: 100 }), 8, 100),
     row("disk: three Raft logs, 100 records an entry", RAFT_LOGS, 8, 100),

@@ -8,12 +8,14 @@ ROOT = Path(__file__).resolve().parents[2]
 
 NOT_IN_PYTHON = {
     "BatchGetRecord": "`get` of a list reads the same records with GetFeatures, as typed columns",
+    "Calls": "the client makes each call alone",
     "Ingest": "`put` writes many rows with PutRecords, which converts no row in Python",
     "ListPurgedRecords": "only for consumers: hashes, by which a source skips the older messages of purged records",
     "ScanRecords": "`scan` reads the same records with ListRecords and GetFeatures, as typed columns",
 }
 NOT_IN_THE_COMMAND_LINE = {
     "BatchWriteRecord": "`granary ingest` writes many rows with Ingest",
+    "Calls": "only `granary bench` makes enough calls to need a stream",
     "ListPurgedRecords": NOT_IN_PYTHON["ListPurgedRecords"],
     "PutRecords": "`granary ingest` writes many rows with Ingest",
 }

@@ -5,11 +5,13 @@
 
 pub(crate) mod access;
 mod arrow;
+mod calls;
 mod columns;
 mod features;
 mod ingest;
 mod messages;
 pub(crate) mod quotas;
+mod records;
 pub(crate) mod sources;
 mod writes;
 
@@ -22,7 +24,7 @@ use granary_auth::{Action, Caller, Resource};
 use granary_proto::convert::{feature_group_to_wire, outcome_code, status_of};
 use granary_proto::v1::feature_store_server::FeatureStore;
 use granary_proto::{EncodedMessage, RawMessage, v1};
-use granary_router::{GetCommand, GuardedRouter, ListCommand, ListResponse, Router};
+use granary_router::{GuardedRouter, ListCommand, ListResponse, Router};
 use granary_runtime::trace::{self, Origin};
 use granary_types::{Error, Feature, SchemaVersion};
 use tonic::codegen::BoxStream;
@@ -32,6 +34,7 @@ use tonic::{Request, Response, Status, Streaming};
 use crate::metrics::Metrics;
 
 pub(crate) use access::AccessService;
+pub use calls::Closing;
 pub use features::feature_columns;
 
 const LIST_LIMIT_MAX: usize = 100;
@@ -39,6 +42,7 @@ const LIST_LIMIT_MAX: usize = 100;
 const SCAN_PAUSE_MAX: Duration = Duration::from_secs(2);
 
 /// Implements `FeatureStore` with a router.
+#[derive(Clone)]
 pub struct FeatureStoreService {
     router: GuardedRouter,
     metrics: Arc<Metrics>,
@@ -55,18 +59,38 @@ impl FeatureStoreService {
         Self { router, metrics }
     }
 
-    /// Runs an operation, counts it, and converts its result to a response or a status.
-    async fn run<T>(
+    /// Runs an operation, and counts it.
+    async fn count<T>(
         &self,
         operation: &'static str,
         work: impl Future<Output = Result<T, Error>>,
-    ) -> Result<Response<T>, Status> {
+    ) -> Result<T, Error> {
         let began = self.router.runtime().instant();
         trace::begin_operation("grpc", operation, began);
         let result = work.await;
         let code = result.as_ref().map_or_else(outcome_code, |_| "ok");
         self.metrics.record_request("grpc", operation, code, began.elapsed().as_secs_f64());
-        result.map(Response::new).map_err(|error| status_of(&error))
+        result
+    }
+
+    /// The same, with the result as a response or a status.
+    async fn run<T>(
+        &self,
+        operation: &'static str,
+        work: impl Future<Output = Result<T, Error>>,
+    ) -> Result<Response<T>, Status> {
+        self.count(operation, work).await.map(Response::new).map_err(|error| status_of(&error))
+    }
+
+    /// Runs a method that reads or writes records, with the caller's deadline.
+    async fn run_timed<Q: Sync, T, F: Future<Output = Result<T, Error>>>(
+        &self,
+        operation: &'static str,
+        request: Request<Q>,
+        method: impl FnOnce(Router, Q, Option<Duration>) -> F,
+    ) -> Result<Response<T>, Status> {
+        let (router, timeout) = (router_for(&self.router, &request).await?, timeout_of(request.metadata()));
+        self.run(operation, method(router, request.into_inner(), timeout)).await
     }
 }
 
@@ -127,21 +151,6 @@ fn feature_services_page(
     // A service that was deleted in the meantime is not listed.
     let feature_services = services.iter().filter_map(|service| catalog.describe_service(service, 0).ok()).collect();
     Ok(v1::ListFeatureServicesResponse { feature_services, next_page_token })
-}
-
-async fn read_record(
-    router: &Router,
-    request: v1::GetRecordRequest,
-    timeout: Option<Duration>,
-) -> Result<EncodedMessage<v1::GetRecordResponse>, Error> {
-    let command = GetCommand {
-        group: request.feature_group,
-        identifier: request.record_identifier,
-        features: request.feature_names,
-        consistency: messages::parse_consistency(request.consistency.as_ref())?,
-        timeout,
-    };
-    Ok(messages::get_response(router.get(command).await?.as_ref()))
 }
 
 /// The requested page of a listing. Its token is the last name of the previous page.
@@ -355,82 +364,49 @@ impl FeatureStore for FeatureStoreService {
         &self,
         request: Request<RawMessage<v1::PutRecordRequest>>,
     ) -> Result<Response<v1::WriteResponse>, Status> {
-        let router = router_for(&self.router, &request).await?;
-        let timeout = timeout_of(request.metadata());
-        let request = request.into_inner();
-        let work = async {
-            let command = messages::parse_put(request.read()?, timeout)?;
-            let group = command.group.clone();
-            Ok(messages::write_response(&router, &group, &router.put(command).await?))
-        };
-        self.run("PutRecord", work).await
+        self.run_timed("PutRecord", request, records::put_record).await
     }
 
     async fn delete_record(
         &self,
         request: Request<v1::DeleteRecordRequest>,
     ) -> Result<Response<v1::WriteResponse>, Status> {
-        let router = router_for(&self.router, &request).await?;
-        let timeout = timeout_of(request.metadata());
-        let work = async {
-            let command = messages::parse_delete(request.into_inner(), timeout)?;
-            let group = command.group.clone();
-            Ok(messages::write_response(&router, &group, &router.delete_record(command).await?))
-        };
-        self.run("DeleteRecord", work).await
+        self.run_timed("DeleteRecord", request, records::delete_record).await
     }
 
     async fn get_record(
         &self,
         request: Request<v1::GetRecordRequest>,
     ) -> Result<Response<EncodedMessage<v1::GetRecordResponse>>, Status> {
-        let router = router_for(&self.router, &request).await?;
-        let timeout = timeout_of(request.metadata());
-        self.run("GetRecord", read_record(&router, request.into_inner(), timeout)).await
+        self.run_timed("GetRecord", request, records::get_record).await
     }
 
     async fn batch_get_record(
         &self,
         request: Request<v1::BatchGetRecordRequest>,
     ) -> Result<Response<EncodedMessage<v1::BatchGetRecordResponse>>, Status> {
-        let router = router_for(&self.router, &request).await?;
-        let timeout = timeout_of(request.metadata());
-        let work = async {
-            let command = messages::parse_batch_get(request.into_inner(), timeout)?;
-            let page = router.batch_get(command.clone()).await?;
-            messages::batch_get_response(&command, page)
-        };
-        self.run("BatchGetRecord", work).await
+        self.run_timed("BatchGetRecord", request, records::batch_get_record).await
     }
 
     async fn get_features(
         &self,
         request: Request<v1::GetFeaturesRequest>,
     ) -> Result<Response<v1::GetFeaturesResponse>, Status> {
-        let router = router_for(&self.router, &request).await?;
-        let timeout = timeout_of(request.metadata());
-        self.run("GetFeatures", features::read(&router, request.into_inner(), timeout)).await
+        self.run_timed("GetFeatures", request, records::get_features).await
     }
 
     async fn batch_write_record(
         &self,
         request: Request<RawMessage<v1::BatchWriteRecordRequest>>,
     ) -> Result<Response<v1::BatchWriteRecordResponse>, Status> {
-        let router = router_for(&self.router, &request).await?;
-        let timeout = timeout_of(request.metadata());
-        let writing = writes::write_batch(router, request.into_inner(), timeout);
-        // In the background, so that reads do not wait while the batch is parsed and checked.
-        self.run("BatchWriteRecord", self.router.runtime().background().run(writing)).await
+        self.run_timed("BatchWriteRecord", request, records::batch_write_record).await
     }
 
     async fn put_records(
         &self,
         request: Request<v1::PutRecordsRequest>,
     ) -> Result<Response<v1::BatchWriteRecordResponse>, Status> {
-        let router = router_for(&self.router, &request).await?;
-        let timeout = timeout_of(request.metadata());
-        let writing = writes::put_records(router, request.into_inner(), timeout);
-        self.run("PutRecords", self.router.runtime().background().run(writing)).await
+        self.run_timed("PutRecords", request, records::put_records).await
     }
 
     async fn ingest(
@@ -445,14 +421,7 @@ impl FeatureStore for FeatureStoreService {
         &self,
         request: Request<v1::UpdateRecordRequest>,
     ) -> Result<Response<v1::WriteResponse>, Status> {
-        let router = router_for(&self.router, &request).await?;
-        let timeout = timeout_of(request.metadata());
-        let work = async {
-            let command = messages::parse_update(request.into_inner(), timeout)?;
-            let group = command.group.clone();
-            Ok(messages::write_response(&router, &group, &router.update_record(command).await?))
-        };
-        self.run("UpdateRecord", work).await
+        self.run_timed("UpdateRecord", request, records::update_record).await
     }
 
     async fn list_records(
@@ -476,6 +445,15 @@ impl FeatureStore for FeatureStoreService {
         let first = messages::parse_scan(request.into_inner()).map_err(|error| status_of(&error))?;
         let scan = Scan { router, metrics: Arc::clone(&self.metrics), next: Some(first), origin: Origin::current() };
         Ok(Response::new(Box::pin(stream::try_unfold(scan, Scan::page))))
+    }
+
+    async fn calls(
+        &self,
+        request: Request<Streaming<v1::CallsRequest>>,
+    ) -> Result<Response<BoxStream<v1::CallsResponse>>, Status> {
+        let caller = Caller::of(request.extensions()).map_err(|error| status_of(&error))?;
+        let closing = request.extensions().get::<Closing>().cloned().unwrap_or_default();
+        Ok(Response::new(Box::pin(calls::serve(self.clone(), caller, closing, request.into_inner()))))
     }
 }
 

@@ -31,7 +31,7 @@ const NESTING_MAX: usize = 8;
 /// A gRPC message follows one byte of flags and four bytes with its length.
 const PREFIX_LEN: usize = 5;
 /// The gRPC methods whose requests are streams.
-const STREAMING_METHODS: [&str; 4] = ["/Ingest", "/Load", "/TrainingSet", "/DoPut"];
+const STREAMING_METHODS: [&str; 5] = ["/Calls", "/Ingest", "/Load", "/TrainingSet", "/DoPut"];
 const RETRY_AFTER: Duration = Duration::from_millis(100);
 
 /// What a body contains.

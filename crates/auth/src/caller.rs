@@ -159,6 +159,22 @@ impl Caller {
         Self(self.0.as_deref().map(|caller| Arc::new(Authenticated { is_inspecting: true, ..same(caller) })))
     }
 
+    /// The same caller for one of the calls in a stream, each of which reserves memory for its own response.
+    #[must_use]
+    pub fn for_call(&self) -> Self {
+        let same = |it: &Authenticated| Authenticated {
+            authorizer: Arc::clone(&it.authorizer),
+            credential: it.credential.clone(),
+            connection: it.connection.clone(),
+            meter: OnceLock::from(self.meter().cloned()),
+            query: Mutex::default(),
+            response: Mutex::default(),
+            trace: None,
+            ..*it
+        };
+        Self(self.0.as_deref().map(|caller| Arc::new(same(caller))))
+    }
+
     /// The caller that the port has put into the extensions of a request.
     ///
     /// # Errors

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use granary_proto::MESSAGE_LEN_MAX;
-use granary_proto::convert::{kind_code, kind_of_code, kind_of_status};
+use granary_proto::convert::{error_of_status, kind_code, kind_of_code};
 use granary_proto::v1::feature_store_client::FeatureStoreClient;
 use granary_proto::v1::query_client::QueryClient;
 use granary_proto::v1::{
@@ -15,15 +15,17 @@ use granary_proto::v1::{
     value,
 };
 use granary_runtime::Runtime;
+use granary_stream_client::StreamClient;
 use granary_transport::GrpcChannel;
 use granary_types::Error;
 pub use load::GroupLoad;
-use tonic::Status;
 
 use crate::plan::Operation;
 use crate::record::Failure;
 use crate::run::Target;
 use crate::workload::{EVENT_TIME, KeySampler, Workload, identifier};
+
+const STREAM_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// What the operations of a class do.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -71,6 +73,8 @@ pub struct Settings {
 #[derive(Debug)]
 pub struct Store {
     connections: Vec<GrpcChannel>,
+    /// One on each connection.
+    streams: Vec<StreamClient>,
     next: AtomicUsize,
     runtime: Runtime,
     workload: Workload,
@@ -94,7 +98,10 @@ impl Store {
             None => Vec::new(),
         };
         let projections = workload.read_parts.iter().map(projection).collect();
-        Self { connections, next: AtomicUsize::new(0), runtime, workload, draws, settings, projections }
+        // A run has deadlines of its own, which are shorter.
+        let stream = |channel: &GrpcChannel| StreamClient::new(&runtime, channel.clone(), STREAM_TIMEOUT);
+        let streams = connections.iter().map(stream).collect();
+        Self { connections, streams, next: AtomicUsize::new(0), runtime, workload, draws, settings, projections }
     }
 
     /// The full name of a feature group of the workload.
@@ -138,6 +145,10 @@ impl Store {
         self.connections[next % self.connections.len()].clone()
     }
 
+    fn stream(&self) -> &StreamClient {
+        &self.streams[self.next.fetch_add(1, Ordering::Relaxed) % self.streams.len()]
+    }
+
     fn client(&self) -> FeatureStoreClient<GrpcChannel> {
         FeatureStoreClient::new(self.channel())
             .max_decoding_message_size(MESSAGE_LEN_MAX)
@@ -161,11 +172,11 @@ impl Store {
         if let Role::Write(1) = role {
             let entry = entries.next().expect("a write has a record");
             drop(entries);
-            return self.client().put_record(entry).await.map(drop).map_err(|status| failure(&status));
+            return self.stream().put_record(&entry).await.map(drop).map_err(|error| failure(&error));
         }
         let request = BatchWriteRecordRequest { entries: entries.collect() };
-        let answer = self.client().batch_write_record(request).await.map_err(|status| failure(&status))?;
-        answer.into_inner().errors.first().map_or(Ok(()), |error| Err(failure_of_code(&error.code)))
+        let answer = self.stream().batch_write_record(&request).await.map_err(|error| failure(&error))?;
+        answer.errors.first().map_or(Ok(()), |error| Err(failure_of_code(&error.code)))
     }
 
     /// Puts an event with a unique event time. Returns its group, identifier and event time.
@@ -174,7 +185,7 @@ impl Store {
         let request = self.put_request(group, key, operation.number + 1, self.runtime.now_nanos());
         let event_time = event_time(&request.record).expect("every record has one").to_owned();
         let name = request.feature_group.clone();
-        self.client().put_record(request).await.map_err(|status| failure(&status))?;
+        self.stream().put_record(&request).await.map_err(|error| failure(&error))?;
         Ok((name, identifier(key), event_time))
     }
 
@@ -188,7 +199,7 @@ impl Store {
                 feature_names: vec![EVENT_TIME.to_owned()],
                 consistency: Some(consistency.clone()),
             };
-            let answer = self.client().get_record(request).await.map_err(|status| failure(&status))?.into_inner();
+            let answer = self.stream().get_record(&request).await.map_err(|error| failure(&error))?;
             // A later event of the same record proves that this one was visible. Times have equal lengths, so they can
             // be compared as texts.
             if event_time(&answer.record).is_some_and(|seen| seen >= put_at.as_str()) {
@@ -202,7 +213,7 @@ impl Store {
         let timeout_ms = u32::try_from(self.settings.offline_deadline.as_millis()).unwrap_or(u32::MAX);
         let request = WaitForOfflineRequest { feature_group, timeout_ms, reads: String::new() };
         let answer = QueryClient::new(self.channel()).wait_for_offline(request).await;
-        let answer = answer.map_err(|status| failure(&status))?.into_inner();
+        let answer = answer.map_err(|status| failure(&error_of_status(&status)))?.into_inner();
         if answer.caught_up { Ok(()) } else { Err(Failure("not_offline")) }
     }
 }
@@ -226,8 +237,8 @@ fn event_time(record: &[granary_proto::v1::FeatureValue]) -> Option<&str> {
     }
 }
 
-fn failure(status: &Status) -> Failure {
-    Failure(kind_code(kind_of_status(status)))
+fn failure(error: &Error) -> Failure {
+    Failure(kind_code(error.kind))
 }
 
 fn failure_of_code(code: &str) -> Failure {

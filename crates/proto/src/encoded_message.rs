@@ -19,7 +19,8 @@ pub struct EncodedMessage<M> {
 }
 
 impl<M> EncodedMessage<M> {
-    pub(crate) fn into_bytes(self) -> Bytes {
+    /// The message as it is sent.
+    pub fn into_bytes(self) -> Bytes {
         self.bytes
     }
 }

@@ -84,6 +84,37 @@ pub const DESCRIPTORS: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/descrip
 
 pub use granary_types::MESSAGE_LEN_MAX;
 
+/// The longest request or response in a stream of calls, which leaves room for the rest of its message.
+pub const CALL_LEN_MAX: usize = MESSAGE_LEN_MAX - 64;
+
+impl v1::Reply {
+    /// The reply to the call with this id.
+    pub fn new(id: u64, result: Result<bytes::Bytes, granary_types::Error>) -> Self {
+        match result {
+            Ok(response) => Self { id, response, ..Self::default() },
+            Err(error) => Self {
+                id,
+                error_code: convert::kind_code(error.kind).to_owned(),
+                error_message: error.message,
+                retry_after_ms: error.retry_after_ms,
+                ..Self::default()
+            },
+        }
+    }
+
+    /// The serialized response.
+    ///
+    /// # Errors
+    /// The error of the call.
+    pub fn into_result(self) -> Result<bytes::Bytes, granary_types::Error> {
+        if self.error_code.is_empty() {
+            return Ok(self.response);
+        }
+        let error = granary_types::Error::new(convert::kind_of_code(&self.error_code), self.error_message);
+        Err(granary_types::Error { retry_after_ms: self.retry_after_ms, ..error })
+    }
+}
+
 impl internal::FlushRequest {
     /// Merges this request into the feature groups of earlier requests, where an empty set stands for all groups.
     pub fn add_to(&self, wanted: &mut Option<std::collections::BTreeSet<u32>>) {

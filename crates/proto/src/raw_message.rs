@@ -24,7 +24,8 @@ pub struct RawMessage<M> {
 }
 
 impl<M> RawMessage<M> {
-    pub(crate) fn of(bytes: Bytes) -> Self {
+    /// Takes the bytes without checking them.
+    pub fn of(bytes: Bytes) -> Self {
         Self { bytes, message: PhantomData }
     }
 }

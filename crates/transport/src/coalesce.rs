@@ -11,9 +11,7 @@ const BATCH_BYTES_MAX: usize = 64 << 10;
 /// Batches the items of `messages`. After the first message of a batch the task yields once, so that the thread runs
 /// the other tasks that are ready; the batch includes the messages that are ready then. There is no timer: on an idle
 /// thread a message is sent at once.
-pub(crate) fn coalesce<M: Message>(
-    messages: impl Stream<Item = M> + Unpin + Send,
-) -> impl Stream<Item = Vec<M>> + Send {
+pub fn coalesce<M: Message>(messages: impl Stream<Item = M> + Unpin + Send) -> impl Stream<Item = Vec<M>> + Send {
     stream::unfold((messages, None), |(mut messages, held)| async {
         let first: M = match held {
             Some(held) => held,

@@ -42,6 +42,7 @@ use tower::Service;
 
 use crate::cluster_check::CLUSTER_HEADER;
 pub use crate::cluster_check::{ClusterCheck, OwnCluster, SameCluster, other_cluster_of, other_cluster_status};
+pub use crate::coalesce::coalesce;
 pub use crate::credentials::{Authorization, Credentials, GrpcChannel, InvalidAddress, tls_from_environment};
 pub use crate::method::Method;
 use crate::multiplexed_client::MultiplexedClient;

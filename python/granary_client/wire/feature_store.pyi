@@ -1299,6 +1299,66 @@ class IngestError(_message.Message):
     message: str
     def __init__(self, number: _Optional[int] = ..., code: _Optional[str] = ..., message: _Optional[str] = ...) -> None: ...
 
+class CallsRequest(_message.Message):
+    __slots__ = ("calls",)
+    CALLS_FIELD_NUMBER: _ClassVar[int]
+    calls: _containers.RepeatedCompositeFieldContainer[Call]
+    def __init__(self, calls: _Optional[_Iterable[_Union[Call, _Mapping]]] = ...) -> None: ...
+
+class Call(_message.Message):
+    __slots__ = ("id", "method", "request", "timeout_ms")
+    class Method(int, metaclass=_enum_type_wrapper.EnumTypeWrapper):
+        __slots__ = ()
+        METHOD_UNSPECIFIED: _ClassVar[Call.Method]
+        GET_RECORD: _ClassVar[Call.Method]
+        BATCH_GET_RECORD: _ClassVar[Call.Method]
+        GET_FEATURES: _ClassVar[Call.Method]
+        PUT_RECORD: _ClassVar[Call.Method]
+        UPDATE_RECORD: _ClassVar[Call.Method]
+        DELETE_RECORD: _ClassVar[Call.Method]
+        BATCH_WRITE_RECORD: _ClassVar[Call.Method]
+        PUT_RECORDS: _ClassVar[Call.Method]
+    METHOD_UNSPECIFIED: Call.Method
+    GET_RECORD: Call.Method
+    BATCH_GET_RECORD: Call.Method
+    GET_FEATURES: Call.Method
+    PUT_RECORD: Call.Method
+    UPDATE_RECORD: Call.Method
+    DELETE_RECORD: Call.Method
+    BATCH_WRITE_RECORD: Call.Method
+    PUT_RECORDS: Call.Method
+    ID_FIELD_NUMBER: _ClassVar[int]
+    METHOD_FIELD_NUMBER: _ClassVar[int]
+    REQUEST_FIELD_NUMBER: _ClassVar[int]
+    TIMEOUT_MS_FIELD_NUMBER: _ClassVar[int]
+    id: int
+    method: Call.Method
+    request: bytes
+    timeout_ms: int
+    def __init__(self, id: _Optional[int] = ..., method: _Optional[_Union[Call.Method, str]] = ..., request: _Optional[bytes] = ..., timeout_ms: _Optional[int] = ...) -> None: ...
+
+class CallsResponse(_message.Message):
+    __slots__ = ("replies", "is_last")
+    REPLIES_FIELD_NUMBER: _ClassVar[int]
+    IS_LAST_FIELD_NUMBER: _ClassVar[int]
+    replies: _containers.RepeatedCompositeFieldContainer[Reply]
+    is_last: bool
+    def __init__(self, replies: _Optional[_Iterable[_Union[Reply, _Mapping]]] = ..., is_last: _Optional[bool] = ...) -> None: ...
+
+class Reply(_message.Message):
+    __slots__ = ("id", "response", "error_code", "error_message", "retry_after_ms")
+    ID_FIELD_NUMBER: _ClassVar[int]
+    RESPONSE_FIELD_NUMBER: _ClassVar[int]
+    ERROR_CODE_FIELD_NUMBER: _ClassVar[int]
+    ERROR_MESSAGE_FIELD_NUMBER: _ClassVar[int]
+    RETRY_AFTER_MS_FIELD_NUMBER: _ClassVar[int]
+    id: int
+    response: bytes
+    error_code: str
+    error_message: str
+    retry_after_ms: int
+    def __init__(self, id: _Optional[int] = ..., response: _Optional[bytes] = ..., error_code: _Optional[str] = ..., error_message: _Optional[str] = ..., retry_after_ms: _Optional[int] = ...) -> None: ...
+
 class UpdateRecordRequest(_message.Message):
     __slots__ = ("feature_group", "record_identifier", "features", "target_stores", "ttl", "write_id", "null_features")
     FEATURE_GROUP_FIELD_NUMBER: _ClassVar[int]

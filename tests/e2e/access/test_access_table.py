@@ -97,6 +97,8 @@ GRPC = {
     "BatchWriteRecord": ("PutRecord", {"entries": [PUT]}),
     "PutRecords": ("PutRecord", {**GROUP, "columns": COLUMNS}),
     "Ingest": ("PutRecord", {"items": [{"number": 1, "put": PUT}]}),
+    # The request is KEY.
+    "Calls": ("GetRecord", {"calls": [{"method": "GET_RECORD", "request": base64.b64encode(b"\n\5users\x12\0011").decode()}]}),
     "UpdateRecord": ("PutRecord", {**KEY, "features": [{"name": "trips", "value": {"integral": 9}}]}),
     "ListRecords": ("ListRecords", GROUP),
     "ScanRecords": ("ListRecords", GROUP),
@@ -420,8 +422,8 @@ def test_grpc_denies_what_no_statement_permits(cluster, unchanged):
             elif needs == IDENTITY:
                 is_right = status == "OK"
             else:
-                # A stream of writes refuses each item.
-                is_right = status == ("OK" if name.endswith("/Ingest") else "PERMISSION_DENIED")
+                # These streams refuse each item.
+                is_right = status == ("OK" if name.endswith(("/Ingest", "/Calls")) else "PERMISSION_DENIED")
                 is_right = is_right and (PEER in text if needs == PEER else names_action(text, needs))
             if not is_right:
                 mistakes.append((kind, who, name, status, text))

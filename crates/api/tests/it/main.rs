@@ -3,6 +3,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "tests run in real time")]
 
+mod calls;
 mod cluster;
 mod control_plane;
 mod feast;

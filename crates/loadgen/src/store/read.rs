@@ -28,13 +28,13 @@ impl Store {
                 if api == ReadApi::Service {
                     (request.feature_service, request.selections) = (self.service_name(), Vec::new());
                 }
-                let answer = self.client().get_features(request).await.map_err(|status| failure(&status))?;
-                check_columns(&keys, &features, &answer.into_inner())
+                let answer = self.stream().get_features(&request).await.map_err(|error| failure(&error))?;
+                check_columns(&keys, &features, &answer)
             }
             ReadApi::Records => {
                 let request = BatchGetRecordRequest { keys: keys.clone(), consistency };
-                let answer = self.client().batch_get_record(request).await.map_err(|status| failure(&status))?;
-                check(&keys, &features, &answer.into_inner())
+                let answer = self.stream().batch_get_record(&request).await.map_err(|error| failure(&error))?;
+                check(&keys, &features, &answer)
             }
         }
     }

@@ -11,6 +11,7 @@ use axum::http::{Extensions, StatusCode, Version};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use futures::future::BoxFuture;
+use granary_api::grpc::Closing;
 use granary_api::{Authenticated, ExplainOversized, Readiness, authorize_route, metrics_response};
 use granary_auth::Action;
 use granary_node::Node;
@@ -84,7 +85,12 @@ async fn serve_connection(runtime: Runtime, stream: Stream, handler: Handler, re
     };
     let (version, socket) = (Arc::new(OnceLock::new()), Corked::new(ExplainOversized::new(stream)));
     let (first_version, corked) = (Arc::clone(&version), socket.clone());
-    let service = hyper::service::service_fn(move |request: Request<Incoming>| {
+    let closing = Closing::default();
+    let of_requests = closing.clone();
+    let service = hyper::service::service_fn(move |mut request: Request<Incoming>| {
+        if Closing::is_needed_by(request.uri().path()) {
+            request.extensions_mut().insert(of_requests.clone());
+        }
         if first_version.set(request.version()).is_ok() && request.version() == Version::HTTP_2 {
             corked.cork();
         }
@@ -109,6 +115,7 @@ async fn serve_connection(runtime: Runtime, stream: Stream, handler: Handler, re
             drop(connection);
         } else {
             connection.as_mut().graceful_shutdown();
+            closing.begin();
             socket.drive(connection).await;
         }
         if version.get() == Some(&Version::HTTP_2) {
