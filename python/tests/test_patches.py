@@ -148,7 +148,9 @@ def test_statistics_take_no_copy_for_a_value(store: granary.DevStore, group: gra
     assert [it and (it.rows, it.null_share) for it in written] == [(2, 0.5), (5, 0.4), (2, 0)]
     details = ["violated by 1 of 2 puts", "1 of 2 puts have no value (50.0%)", "violated by 0 of 2 puts"]
     assert [it.observed for it in profile.expectations] == details
-    nulls = store.sql(f"""SELECT sum(puts) AS puts, sum(nulls) AS n FROM "{group.name}$statistics" WHERE feature = 'a'""")
+    nulls = store.sql(
+        f"""SELECT sum(puts) AS puts, sum(nulls) AS n FROM "{group.name}$statistics" WHERE feature = 'a'"""
+    )
     assert nulls.dicts() == [{"puts": 2, "n": 1}]
 
 
@@ -188,7 +190,7 @@ def test_in_a_window_a_patch_corrects_its_put(store: granary.DevStore, group: gr
 
 
 def sums(events: list[Event], id: str) -> dict[str, int]:
-    """The rule for a window: a patch corrects the preceding put, and is an event of its own without one or after a delete."""
+    """In a window a patch corrects the preceding put. Without one, or after a delete, it is an event of its own."""
     rows: dict[dt.datetime, dict[str, int | None]] = {}
     last = None
     for event in sorted((it for it in events if it.id == id), key=lambda it: it.at):
@@ -207,14 +209,19 @@ def test_in_a_window_a_late_write_changes_nothing_that_was_known(
     store: granary.DevStore, group: granary.FeatureGroup
 ) -> None:
     dice, ids, name = random.Random(4), [f"r{number}" for number in range(30)], f"{group.name}_sums"
-    columns = ", ".join(f"{it} OVER last ('90d') AS {to}" for it, to in [("sum(a)", "a"), ("sum(b)", "b"), ("count(*)", "n")])
+    columns = ", ".join(
+        f"{it} OVER last ('90d') AS {to}" for it, to in [("sum(a)", "a"), ("sum(b)", "b"), ("count(*)", "n")]
+    )
     store.define(f"CREATE FEATURE VIEW {name} AS SELECT id, {columns} FROM {group.name} GROUP BY id")
     events, labels, expected = list[Event](), [], []
     for _ in range(7):
         ways = {id: dice.choice(["abc", "a", "b", ""]) for id in ids}
         for way in sorted(set(ways.values())):
             chosen = [id for id in ids if ways[id] == way]
-            new = [Event(id, START + dice.randrange(5) * DAY, {it: dice.randrange(999) for it in way}, DAY) for id in chosen]
+            new = [
+                Event(id, START + dice.randrange(5) * DAY, {it: dice.randrange(999) for it in way}, DAY)
+                for id in chosen
+            ]
             if way:
                 group.put([{"id": it.id, "at": it.at} | it.values for it in new], merge=way != "abc")
             else:

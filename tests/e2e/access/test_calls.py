@@ -20,7 +20,10 @@ def cluster(tmp_path_factory):
     with Cluster(tmp_path_factory.mktemp("calls"), ["node", "router", "router"]) as cluster:
         admin = cluster.start(cluster.authentication | cluster.tls).router.client(cluster.admin)
         create_people(admin, "users")
-        statements = (f'permit (principal in Role::"{role}", action in Action::"Read", resource);' for role in ("readers", "sso:readers"))
+        statements = (
+            f'permit (principal in Role::"{role}", action in Action::"Read", resource);'
+            for role in ("readers", "sso:readers")
+        )
         admin.call("PutPolicy", name="readers", text="\n".join(statements))
         for router in cluster.routers:
             reader = router.client(cluster.add_key("first", "readers"))
@@ -37,7 +40,9 @@ class Stream:
     def send(self, method, *requests):
         name = "".join(f"_{it}" if it.isupper() else it for it in method)[1:].upper()
         encoded = (base64.b64encode(encode(method, request)).decode() for request in requests)
-        self.requests.put({"calls": [{"id": number, "method": name, "request": it} for number, it in enumerate(encoded)]})
+        self.requests.put(
+            {"calls": [{"id": number, "method": name, "request": it} for number, it in enumerate(encoded)]}
+        )
 
     def call(self, method, /, **request):
         """The response, or the reply if the call has failed."""
@@ -46,7 +51,9 @@ class Stream:
         if "error_code" in reply:
             return reply
         response = message_factory.GetMessageClass(METHODS[full_name(method)].output_type)
-        return json_format.MessageToDict(response.FromString(base64.b64decode(reply.get("response", ""))), preserving_proto_field_name=True)
+        return json_format.MessageToDict(
+            response.FromString(base64.b64decode(reply.get("response", ""))), preserving_proto_field_name=True
+        )
 
 
 def test_each_method_answers_as_it_does_alone(cluster):
@@ -56,23 +63,34 @@ def test_each_method_answers_as_it_does_alone(cluster):
     once = person("same", id=2) | {"write_id": base64.b64encode(bytes(16)[:15] + b"1").decode()}
     assert [stream.call("PutRecord", **once).get("became_online") for _ in range(2)] == [True, None]
     assert "errors" not in stream.call("BatchWriteRecord", entries=[person("same", id=it) for it in (3, 4)])
-    columns = [{"name": "id", "texts": {"data": "5", "lengths": [1]}}, {"name": "at", "texts": {"data": TIME, "lengths": [len(TIME)]}}]
+    columns = [
+        {"name": "id", "texts": {"data": "5", "lengths": [1]}},
+        {"name": "at", "texts": {"data": TIME, "lengths": [len(TIME)]}},
+    ]
     assert "errors" not in stream.call("PutRecords", **group, columns=columns)
-    assert "session" in stream.call("UpdateRecord", **group, record_identifier="3", features=[{"name": "trips", "value": {"integral": 9}}])
+    assert "session" in stream.call(
+        "UpdateRecord", **group, record_identifier="3", features=[{"name": "trips", "value": {"integral": 9}}]
+    )
     assert "session" in stream.call("DeleteRecord", **group, record_identifier="4", event_time="2024-02-01T00:00:00Z")
     assert sorted(admin.call("ListRecords", **group)["record_identifiers"]) == ["1", "2", "3", "5"]
     keys = {"record_identifiers": list("12345")}
-    reads = {"GetRecord": group | {"record_identifier": "3"}, "BatchGetRecord": {"keys": [group | keys]},
-             "GetFeatures": {"keys": [keys], "selections": [group]}}
-    counted = lambda: admin.metric('granary_api_requests_total{code="ok",operation="GetRecord",protocol="grpc"')
-    expected, before = [admin.call(method, **request) for method, request in reads.items()], counted()
+    reads = {
+        "GetRecord": group | {"record_identifier": "3"},
+        "BatchGetRecord": {"keys": [group | keys]},
+        "GetFeatures": {"keys": [keys], "selections": [group]},
+    }
+    series = 'granary_api_requests_total{code="ok",operation="GetRecord",protocol="grpc"'
+    expected, before = [admin.call(method, **request) for method, request in reads.items()], admin.metric(series)
     assert [stream.call(method, **request) for method, request in reads.items()] == expected
-    assert counted() == before + 1
+    assert admin.metric(series) == before + 1
     assert stream.call("GetRecord", feature_group="none", record_identifier="1")["error_code"] == "not_found"
 
 
 def test_a_call_gets_the_policies_and_the_quota_of_its_moment(cluster):
-    admin, stream = cluster.router.client(cluster.admin), Stream(cluster, cluster.router.client(cluster.add_key("ann", "readers")))
+    admin, stream = (
+        cluster.router.client(cluster.admin),
+        Stream(cluster, cluster.router.client(cluster.add_key("ann", "readers"))),
+    )
     assert "salary" in str(stream.call("GetRecord", **KEY))
     assert stream.call("PutRecord", **person("users"))["error_code"] == "forbidden"
     admin.call("PutPolicy", name="ann", text='forbid (principal == User::"ann", action, resource);')
