@@ -19,7 +19,7 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::stream;
+use futures::{FutureExt, stream};
 use granary_auth::{Action, Caller, Resource};
 use granary_proto::convert::{feature_group_to_wire, outcome_code, status_of};
 use granary_proto::v1::feature_store_server::FeatureStore;
@@ -27,6 +27,7 @@ use granary_proto::{EncodedMessage, RawMessage, v1};
 use granary_router::{GuardedRouter, ListCommand, ListResponse, Router};
 use granary_runtime::trace::{self, Origin};
 use granary_types::{Error, Feature, SchemaVersion};
+use tokio::sync::Semaphore;
 use tonic::codegen::BoxStream;
 use tonic::metadata::MetadataMap;
 use tonic::{Request, Response, Status, Streaming};
@@ -46,6 +47,8 @@ const SCAN_PAUSE_MAX: Duration = Duration::from_secs(2);
 pub struct FeatureStoreService {
     router: GuardedRouter,
     metrics: Arc<Metrics>,
+    /// For the running calls of all streams.
+    shared_room: Arc<Semaphore>,
 }
 
 impl std::fmt::Debug for FeatureStoreService {
@@ -56,7 +59,7 @@ impl std::fmt::Debug for FeatureStoreService {
 
 impl FeatureStoreService {
     pub(crate) fn new(router: GuardedRouter, metrics: Arc<Metrics>) -> Self {
-        Self { router, metrics }
+        Self { shared_room: calls::shared_room(&router), router, metrics }
     }
 
     /// Runs an operation, and counts it.
@@ -74,12 +77,12 @@ impl FeatureStoreService {
     }
 
     /// The same, with the result as a response or a status.
-    async fn run<T>(
+    fn run<T>(
         &self,
         operation: &'static str,
         work: impl Future<Output = Result<T, Error>>,
-    ) -> Result<Response<T>, Status> {
-        self.count(operation, work).await.map(Response::new).map_err(|error| status_of(&error))
+    ) -> impl Future<Output = Result<Response<T>, Status>> {
+        self.count(operation, work).map(|result| result.map(Response::new).map_err(|error| status_of(&error)))
     }
 
     /// Runs a method that reads or writes records, with the caller's deadline.

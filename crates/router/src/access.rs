@@ -34,6 +34,11 @@ impl GuardedRouter {
         self.0.ready()
     }
 
+    /// The most requests that the router runs at a time.
+    pub fn capacity(&self) -> usize {
+        self.0.context.settings.requests_in_flight_max
+    }
+
     /// As [`Router::runtime`].
     pub fn runtime(&self) -> &Runtime {
         self.0.runtime()

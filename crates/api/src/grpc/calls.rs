@@ -1,7 +1,8 @@
 //! `Calls`: a stream that carries many reads and writes (`docs/internals/adr/0064-public-stream.md`).
 //!
 //! One task runs all calls of a stream, also while its client reads no replies, so that they give back what they hold in the
-//! router. A call has room in its stream until its reply is sent. Without room, the stream is not read.
+//! router. A call takes room in its stream until its reply is sent, and room that all streams share while it runs. Without
+//! room, a stream is not read.
 
 use std::panic::AssertUnwindSafe;
 use std::pin::pin;
@@ -16,7 +17,7 @@ use granary_auth::Caller;
 use granary_proto::v1::call::Method;
 use granary_proto::{CALL_LEN_MAX, EncodedMessage, RawMessage, v1};
 use granary_quotas::MemoryReservation;
-use granary_router::Router;
+use granary_router::{GuardedRouter, Router};
 use granary_runtime::TaskKind;
 use granary_runtime::trace::{self, Origin};
 use granary_types::{Error, ErrorKind};
@@ -33,6 +34,14 @@ const CALLS_MAX: u32 = 1_024;
 const CALL_BYTES: usize = 16 << 10;
 /// Replies that are ready together share a message of at most this size. A longer reply is sent alone.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
+/// After it has begun so many calls at once, a stream lets the other tasks of its thread run.
+const CALLS_PER_TURN: usize = 128;
+
+/// Streams wait before the router would refuse their calls. They get more than half of its capacity, because one stuck shard
+/// may take that half.
+pub(super) fn shared_room(router: &GuardedRouter) -> Arc<Semaphore> {
+    Arc::new(Semaphore::new((router.capacity() / 8 * 5).max(1)))
+}
 
 /// In the extensions of a request: says when its connection is about to close. Clones share it.
 #[derive(Debug, Clone, Default)]
@@ -50,6 +59,8 @@ impl Closing {
     }
 }
 
+/// The room of a call in its stream, and among all streams.
+type Room = (OwnedSemaphorePermit, OwnedSemaphorePermit);
 /// What a call holds until its reply is sent.
 type Held = (OwnedSemaphorePermit, Option<MemoryReservation>);
 /// A message of the stream or its final error, with what its calls hold.
@@ -69,8 +80,8 @@ pub(super) fn serve(
     runtime.spawn(TaskKind::Request, "calls", async move {
         tokio::select! {
             biased;
-            () = dispatcher.run(requests, &closing, &sender) => {}
             () = sender.closed() => {}
+            () = dispatcher.run(requests, &closing, &sender) => {}
         }
     });
     stream::unfold((outgoing, Vec::new()), async |(mut outgoing, sent)| {
@@ -99,6 +110,15 @@ impl Dispatcher {
         let (mut closing, mut revoked) = (pin!(closing.wait_for(|it| *it).map(drop)), pin!(self.caller.revoked()));
         let (room, mut running) = (Arc::new(Semaphore::new(CALLS_MAX as usize)), FuturesUnordered::new());
         let (mut waiting, mut arrived) = (Vec::<v1::Call>::new().into_iter(), runtime.instant());
+        let shared = &self.service.shared_room;
+        let wait_for_room = async |needed| {
+            let own = Arc::clone(&room).acquire_many_owned(needed).await.ok()?;
+            Some((own, Arc::clone(shared).acquire_owned().await.ok()?))
+        };
+        let free_room = |call: &v1::Call| {
+            let own = Arc::clone(&room).try_acquire_many_owned(room_for(call)).ok()?;
+            Some((own, Arc::clone(shared).try_acquire_owned().ok()?))
+        };
         let failure = loop {
             let needed = waiting.as_slice().first().map(room_for);
             tokio::select! {
@@ -106,15 +126,18 @@ impl Dispatcher {
                 () = &mut closing => break None,
                 _ = &mut revoked => break None,
                 Some(first) = running.next() => send_ready(first, &mut running, sender),
-                Ok(first) = Arc::clone(&room).acquire_many_owned(needed.unwrap_or(0)), if needed.is_some() => {
+                Some(first) = wait_for_room(needed.unwrap_or(0)), if needed.is_some() => {
                     if !self.caller.is_valid() {
                         break None;
                     }
-                    let mut next = Some(first);
-                    while let Some(permit) = next.take() {
-                        running.extend(waiting.next().map(|call| self.reply(call, arrived, permit)));
-                        let needed = waiting.as_slice().first().map(room_for);
-                        next = needed.and_then(|needed| Arc::clone(&room).try_acquire_many_owned(needed).ok());
+                    let (mut next, mut begun) = (Some(first), 0);
+                    while let Some(room) = next {
+                        running.extend(waiting.next().map(|call| self.reply(call, arrived, room)));
+                        begun += 1;
+                        next = waiting.as_slice().first().filter(|_| begun < CALLS_PER_TURN).and_then(free_room);
+                    }
+                    if begun == CALLS_PER_TURN {
+                        tokio::task::yield_now().await;
                     }
                 }
                 request = requests.message(), if needed.is_none() => match request {
@@ -131,9 +154,10 @@ impl Dispatcher {
     }
 
     /// Runs a call, as the port runs a request.
-    async fn reply(&self, call: v1::Call, arrived: Instant, permit: OwnedSemaphorePermit) -> (v1::Reply, Held) {
+    async fn reply(&self, call: v1::Call, arrived: Instant, (own, shared): Room) -> (v1::Reply, Held) {
         let (runtime, caller, id) = (self.service.router.runtime(), self.caller.for_call(), call.id);
         let timeout = (call.timeout_ms > 0).then(|| Duration::from_millis(call.timeout_ms.into()));
+        let due = timeout.map(|timeout| arrived + timeout / 10 * 9);
         let timeout = timeout.map(|timeout| timeout.saturating_sub(runtime.instant() - arrived));
         let trace = runtime.trace(self.origin.clone());
         let response = trace.context().scope(async {
@@ -149,14 +173,18 @@ impl Dispatcher {
             });
             self.service.count(operation, work).await
         });
-        let reply = v1::Reply::new(id, response.await);
-        drop(trace);
+        let mut reply = v1::Reply::new(id, response.await);
+        drop((trace, shared));
+        // The router gives up a little early, and then names only what it was waiting for.
+        if !reply.error_code.is_empty() && due.is_some_and(|due| runtime.instant() >= due) {
+            reply.error_message.insert_str(0, "the call's timeout has passed: ");
+        }
         let memory = caller.take_response_memory().filter(|_| reply.error_code.is_empty());
         if let Some(meter) = caller.meter().filter(|_| reply.retry_after_ms > 0) {
             let delay = meter.refusal_delay(runtime, throttling::delay_max(true, timeout), runtime.instant());
             runtime.sleep_or_shutdown(delay).await;
         }
-        (reply, (permit, memory))
+        (reply, (own, memory))
     }
 }
 

@@ -9,17 +9,19 @@ use granary_api::grpc::Closing;
 use granary_proto::v1::call::Method;
 use granary_proto::v1::feature_store_client::FeatureStoreClient;
 use granary_proto::{CALL_LEN_MAX, v1};
+use granary_router::Settings;
 use granary_runtime::Runtime;
 use granary_stream_client::StreamClient;
 use granary_transport::{Credentials, GrpcChannel};
 use granary_types::ErrorKind;
 use parking_lot::Mutex;
+use prometheus::Registry;
 use prost::Message;
 use tokio::net::{TcpListener, TcpStream};
 use tower::ServiceExt;
 use tower::make::Shared;
 
-use crate::cluster::{Cluster, ReadFault, WriteFault, orders};
+use crate::cluster::{Cluster, ReadFault, WriteFault, any_event_time, orders};
 use crate::grpc::{put, text};
 
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -33,9 +35,13 @@ struct Served {
 
 impl Served {
     async fn start() -> Self {
-        let (cluster, closing) = (Cluster::start().await, Arc::<Mutex<Closing>>::default());
+        Self::with(Cluster::start().await, any_event_time()).await
+    }
+
+    async fn with(cluster: Cluster, settings: Settings) -> Self {
+        let (router, closing) = (cluster.router(settings, &Registry::new()), Arc::<Mutex<Closing>>::default());
         let newest = Arc::clone(&closing);
-        let api = cluster.api().await.map_request(move |mut request: axum::extract::Request| {
+        let api = cluster.api_over(router).await.map_request(move |mut request: axum::extract::Request| {
             let closing = Closing::default();
             request.extensions_mut().insert(closing.clone());
             *newest.lock() = closing;
@@ -73,6 +79,15 @@ async fn more_calls_than_a_stream_has_room_for_each_get_their_own_reply() {
 }
 
 #[tokio::test]
+async fn streams_wait_for_a_full_router_and_are_not_refused() {
+    let settings = Settings { requests_in_flight_max: 128, overload_latency: PATIENCE, ..any_event_time() };
+    let served = Served::with(Cluster::with_shards(12).await, settings).await;
+    let clients = [(); 4].map(|()| client(&served.address, PATIENCE));
+    let puts = (0..2_000).map(async |id: usize| clients[id % 4].put_record(&put(&id.to_string())).await);
+    try_join_all(puts).await.expect("written");
+}
+
+#[tokio::test]
 async fn a_call_that_hangs_has_its_own_deadline_and_delays_no_other() {
     let served = Served::start().await;
     served.cluster.script([WriteFault::Hang]);
@@ -93,6 +108,8 @@ async fn a_call_that_hangs_has_its_own_deadline_and_delays_no_other() {
     let replies: Vec<_> =
         responses.iter().flat_map(|it| &it.replies).map(|it| (it.id, it.error_code.as_str())).collect();
     assert_eq!(replies, [(2, "invalid"), (3, "invalid"), (1, "unknown")]);
+    let message = &responses.iter().flat_map(|it| &it.replies).last().expect("a reply").error_message;
+    assert!(message.starts_with("the call's timeout has passed"), "{message}");
     assert!(responses.last().is_some_and(|it| it.is_last));
 }
 
