@@ -222,8 +222,7 @@ impl JoinedBlock {
                     continue;
                 }
                 let reserve_hidden = |bytes| reserve(finished, bytes);
-                let hidden =
-                    history.read_hidden_events(session, Arc::clone(&lookups), cut_offs.1, reserve_hidden).await?;
+                let hidden = history.read_hidden_events(session, Arc::clone(&lookups), reserve_hidden).await?;
                 let mut join = GroupJoin::new(&history.spec, history.output_schema()?, hidden);
                 reserve(finished, join.memory_bytes())?;
                 let mut push = |batch: &RecordBatch| {

@@ -58,7 +58,7 @@ impl<'a> GroupJoin<'a> {
     /// # Errors
     /// `MissingColumn`, `Damaged`.
     pub(super) fn push(&mut self, batch: &RecordBatch) -> Result<usize, Error> {
-        let mut events = self.lookups.visible_events(batch)?;
+        let mut events = self.lookups.events(batch, |lookups| !lookups.is_empty())?;
         events.retain(|visible| is_version(&visible.event));
         let masks = self.classes.read_patches(batch, &self.lookups, &mut events)?;
         if !self.hidden.is_empty() {

@@ -2,8 +2,8 @@
 //!
 //! The marker of a revert hides the events that it names. With `only_written_by_cut_off` it does so from when it was
 //! written, and the marker of a restore hides the puts and deletes that have arrived before it. A hard delete hides the older
-//! events. If the online store has taken such an event after the delete, it is hidden only until its write. Markers and hard
-//! deletes are read before the history.
+//! events. If the online store has taken such an event after the delete, it counts from its write, even for lookups before the
+//! delete. Markers and hard deletes are read before the history.
 
 use std::collections::HashMap;
 use std::mem::size_of;
@@ -23,13 +23,13 @@ use super::{Error, HISTORY, provenance};
 /// Identifies a key by the end of its lookups.
 type Key = usize;
 
-/// The reverts, restores and hard deletes that the lookups of a block see.
+/// The reverts, restores and hard deletes of the keys of a block.
 #[derive(Debug)]
 pub(super) struct HiddenEvents {
     pub(super) lookups: Arc<Lookups>,
     /// The first lookup that sees a revert, by the key and the stamp of the events that it takes back.
     reverts: HashMap<(Key, WriteStamp), usize, ahash::RandomState>,
-    /// After [`Self::finish`] they are sorted by key and by first lookup.
+    /// After [`Self::finish`] they are sorted by key, first lookup and version.
     resets: Vec<Reset>,
     /// Only with `only_written_by_cut_off`: the key, the arrival and the first lookup of each restore. After
     /// [`Self::finish`] they are sorted, and each has the first lookup that sees it or a later restore of its key.
@@ -45,6 +45,8 @@ struct Reset {
     /// The latest version and the latest stamp among the key's resets up to this one.
     latest_version: Version,
     latest_stamp: WriteStamp,
+    /// The earliest stamp among the key's resets from this one on.
+    earliest_stamp: WriteStamp,
 }
 
 impl HiddenEvents {
@@ -57,7 +59,7 @@ impl HiddenEvents {
     pub(super) fn push(&mut self, batch: &RecordBatch) -> Result<(), Error> {
         let reverted = batch.column(column_index(HISTORY, batch.schema_ref(), provenance::REVERTED_STAMP)?);
         let reverted = cast(reverted, &DataType::Int64)?;
-        for VisibleEvent { row, event, arrival, lookups, .. } in self.lookups.visible_events(batch)? {
+        for VisibleEvent { row, event, arrival, lookups, .. } in self.lookups.events(batch, |_| true)? {
             let (key, first_lookup, version) = (lookups.end, lookups.start, event.version);
             if reverted.is_valid(row) {
                 let first =
@@ -72,6 +74,7 @@ impl HiddenEvents {
                     version,
                     latest_version: version,
                     latest_stamp: version.stamp,
+                    earliest_stamp: version.stamp,
                 });
             }
         }
@@ -89,11 +92,14 @@ impl HiddenEvents {
         if !self.lookups.only_written_by_cut_off() {
             self.resets.retain(|reset| !self.reverts.contains_key(&(reset.key, reset.version.stamp)));
         }
-        self.resets.sort_unstable_by_key(|reset| (reset.key, reset.first_lookup));
+        self.resets.sort_unstable_by_key(|reset| (reset.key, reset.first_lookup, reset.version));
         for of_key in self.resets.chunk_by_mut(|one, other| one.key == other.key) {
             for index in 1..of_key.len() {
                 of_key[index].latest_version = of_key[index].version.max(of_key[index - 1].latest_version);
                 of_key[index].latest_stamp = of_key[index].version.stamp.max(of_key[index - 1].latest_stamp);
+            }
+            for index in (1..of_key.len()).rev() {
+                of_key[index - 1].earliest_stamp = of_key[index - 1].earliest_stamp.min(of_key[index].earliest_stamp);
             }
         }
     }
@@ -114,13 +120,11 @@ impl HiddenEvents {
         let (key, mut start) = (lookups.end, lookups.start);
         let restored = if event.operation == Operation::Patch { key } else { self.restored_from(key, arrival) };
         let end = self.reverted_from(key, event.version.stamp).min(restored);
-        if let Some(reset) =
-            self.resets_after(key, event.version).next().filter(|_| !self.lookups.only_written_by_cut_off())
+        if !self.lookups.only_written_by_cut_off()
+            && event.outlives_earlier_resets()
+            && self.resets_after(key, event.version).next().is_some_and(|it| it.earliest_stamp < event.version.stamp)
         {
-            if start < reset.first_lookup.min(end) {
-                found(start..reset.first_lookup.min(end));
-            }
-            start = reset.first_lookup.max(self.lookups.first_after(lookups, event.version.stamp));
+            start = self.lookups.first_after(lookups, event.version.stamp);
         }
         let written = if event.source == Source::Restore { arrival } else { event.version.stamp };
         for reset in self.resets_hiding(key, event, written) {

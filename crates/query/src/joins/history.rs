@@ -196,21 +196,19 @@ impl History {
             && self.identifier == other.identifier
     }
 
-    /// Reads what hides events from some lookups, up to the last cut-off and whatever the look-back is. `reserve` is told
-    /// the memory that this takes.
+    /// Reads what hides events from some lookups, whatever their cut-offs and the look-back are. `reserve` is told the memory
+    /// that this takes.
     pub(super) async fn read_hidden_events(
         &self,
         session: &Session,
         lookups: Arc<Lookups>,
-        last: EventTime,
         mut reserve: impl FnMut(usize) -> Result<(), Error>,
     ) -> Result<HiddenEvents, Error> {
         let mut hides = ident(provenance::OPERATION).in_list(vec![lit("revert"), lit("reset")], false);
         if self.spec.only_written_by_cut_off {
             hides = hides.or(is_restore());
         }
-        let (filter, names) = (hides.and(self.is_not_after(last)?), vec![provenance::REVERTED_STAMP]);
-        let mut batches = self.scan(session, &lookups, filter, names).await?;
+        let mut batches = self.scan(session, &lookups, hides, vec![provenance::REVERTED_STAMP]).await?;
         let mut hidden = HiddenEvents::new(lookups);
         while let Some(batch) = batches.next().await {
             hidden.push(&batch?)?;

@@ -128,11 +128,15 @@ impl Lookups {
         lookups.start + self.cut_offs[lookups].partition_point(|cut_off| cut_off.nanos() < write.0.into())
     }
 
-    /// The events in a batch of the history that some lookup sees.
+    /// The events of the spine's keys in a batch of the history, if `is_wanted` holds for the lookups that see them.
     ///
     /// # Errors
     /// `MissingColumn`; `Damaged` for an invalid event of one of the spine's keys.
-    pub(super) fn visible_events(&self, batch: &RecordBatch) -> Result<Vec<VisibleEvent>, Error> {
+    pub(super) fn events(
+        &self,
+        batch: &RecordBatch,
+        is_wanted: impl Fn(&Range<usize>) -> bool,
+    ) -> Result<Vec<VisibleEvent>, Error> {
         let keys = self.keys.find(batch.column(column_index(HISTORY, batch.schema_ref(), &self.identifier)?))?;
         let columns = EventColumns::of(batch, self.only_written_by_cut_off)?;
         let mut visible = Vec::with_capacity(keys.len());
@@ -143,7 +147,7 @@ impl Lookups {
             let arrival = columns.arrival(row, &event)?;
             let visible_at = self.visible_at(&event, arrival);
             let first = start + self.cut_offs[start..end].partition_point(|cut_off| *cut_off < visible_at);
-            if first < end {
+            if is_wanted(&(first..end)) {
                 visible.push(VisibleEvent { row, event, arrival, lookups: first..end, is_cut_short: false });
             }
         }

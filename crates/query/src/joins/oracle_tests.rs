@@ -73,8 +73,23 @@ struct Rules {
 /// The index of the row that the join must find.
 fn oracle(rows: &[Row], spine: SpineRow, rules: Rules) -> Option<i64> {
     let (key, cut_off) = (spine.key?, i128::from(spine.cut_off?));
+    let is_taken_back = |row: &Row| rows.iter().any(|marker| marker.kind == Kind::Revert(row.version.stamp));
+    // The online store takes an older write after a hard delete.
+    let counts_from_write = |row: &Row| {
+        let is_outlived = |reset: &&Row| {
+            (reset.key, reset.kind) == (key, Kind::Reset)
+                && supersedes(&reset.version, &row.version)
+                && reset.version.stamp < row.version.stamp
+        };
+        matches!(row.kind, Kind::Put | Kind::Delete)
+            && !row.imported
+            && rows.iter().filter(is_outlived).any(|reset| !is_taken_back(reset))
+    };
     let is_known = |row: &Row| {
-        let is_written = i128::from(row.arrival()) <= cut_off || !rules.only_written_by_cut_off;
+        let is_written = match rules.only_written_by_cut_off {
+            true => i128::from(row.arrival()) <= cut_off,
+            false => i128::from(row.version.stamp.0) <= cut_off || !counts_from_write(row),
+        };
         row.key == key && row.version.event_time.nanos() <= cut_off && is_written
     };
     let reverts: Vec<&Row> = rows.iter().filter(|row| matches!(row.kind, Kind::Revert(_)) && is_known(row)).collect();
@@ -91,13 +106,11 @@ fn oracle(rows: &[Row], spine: SpineRow, rules: Rules) -> Option<i64> {
     events.sort_by_key(|(_, row)| row.version);
     let mut online = Cell::default();
     for (arrival, (number, row)) in (1..).zip(&events) {
-        // The online store takes an older write after a hard delete.
-        let is_late = !row.imported && (rules.only_written_by_cut_off || i128::from(row.version.stamp.0) <= cut_off);
         let version = Version { stamp: WriteStamp(arrival), ..row.version };
         let outlives = |reset: &(i64, &Row)| {
             reset.1.kind != Kind::Reset
                 || !supersedes(&reset.1.version, &row.version)
-                || (is_late && row.version.stamp > reset.1.version.stamp)
+                || (!row.imported && row.version.stamp > reset.1.version.stamp)
                 || (row.is_restore() && row.arrival() > reset.1.arrival())
         };
         online = online.merge(match row.kind {

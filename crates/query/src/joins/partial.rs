@@ -87,7 +87,7 @@ pub(crate) async fn run_partial(
     };
     let lookups = history.lookups(&spine)?;
     let reserve = |bytes| Ok(memory.try_resize(spine.memory_bytes() + bytes)?);
-    let hidden = history.read_hidden_events(session, Arc::clone(&lookups), cut_offs.1, reserve).await?;
+    let hidden = history.read_hidden_events(session, Arc::clone(&lookups), reserve).await?;
     let mut newest = GroupJoin::new(&whole_events, columns, hidden);
     let mut batches = share.events(session, &lookups, cut_offs).await?;
     while let Some(batch) = batches.next().await {

@@ -190,16 +190,20 @@ impl EventTable {
         let (source, end, identifier) = (&self.source, time(period.end), self.source.group.record_identifier_feature());
         let rows = rows_in(Arc::clone(&source.rows), period)?;
         let is_reset = ident(OPERATION).eq(lit(Operation::Reset.as_str()));
-        let needs_fold = source.patched.iter().fold(is_reset, |it, _| it.or(ident(FEATURES).is_not_null()));
-        let records = Records::find(state, rows.clone().filter(needs_fold)?, identifier).await?;
+        let from = |start| {
+            let rows = rows_in(Arc::clone(&source.rows), &(start..i64::MAX))?;
+            rows.filter(ident(EVENT_TIME).lt(end.clone()).or(is_reset.clone()))
+        };
+        let needs_fold = source.patched.iter().fold(is_reset.clone(), |it, _| it.or(ident(FEATURES).is_not_null()));
+        let records = Records::find(state, from(period.start)?.filter(needs_fold)?, identifier).await?;
         let newest = source.winners(rows.filter(not(records.contain(identifier)))?, &[&identifier.name], columns)?;
         let has_expired =
-            ident(EXPIRES_AT).lt(end.clone()).or(ident(EXPIRES_AT).eq(end).and(ident(EVENT_NANOS).eq(lit(0))));
+            ident(EXPIRES_AT).lt(end.clone()).or(ident(EXPIRES_AT).eq(end.clone()).and(ident(EVENT_NANOS).eq(lit(0))));
         let others = self.existing(newest.filter(has_expired.is_not_true())?, columns)?;
         if records.is_empty() {
             return Ok(others);
         }
-        let events = rows_in(Arc::clone(&source.rows), &(i64::MIN..period.end))?.filter(records.contain(identifier))?;
+        let events = from(i64::MIN)?.filter(records.contain(identifier))?;
         let with_time: Vec<_> = columns.iter().copied().filter(|it| *it != EVENT_TIME).chain([EVENT_TIME]).collect();
         let newest = folded(state, events, &source.group, Fold::Latest { end_us: period.end }, &with_time).await?;
         newest.filter(is_in(period))?.project(columns.iter().copied().map(ident))?.union(others)?.build()
@@ -261,7 +265,8 @@ fn rows_in(table: Arc<dyn TableProvider>, period: &Range<i64>) -> Result<Logical
 
 fn is_in(period: &Range<i64>) -> Expr {
     let from = (period.start > i64::MIN).then(|| ident(EVENT_TIME).gt_eq(time(period.start)));
-    from.into_iter().fold(ident(EVENT_TIME).lt(time(period.end)), Expr::and)
+    let until = (period.end < i64::MAX).then(|| ident(EVENT_TIME).lt(time(period.end)));
+    from.into_iter().chain(until).reduce(Expr::and).unwrap_or(lit(true))
 }
 
 fn time(micros: i64) -> Expr {

@@ -39,7 +39,8 @@ pub(crate) const COUNTS_FROM: &str = "granary_counts_from";
 pub(crate) enum Fold {
     /// Each patch, with the record's values at its event time. It expires with the last of them.
     Rows,
-    /// The newest event with the record's values just before a time, if the record exists then.
+    /// The newest event with the record's values just before a time, if the record exists then. Of later events it takes
+    /// only the hard deletes, and needs them.
     Latest { end_us: i64 },
     /// For each patch or update before a time, a later write of the preceding put, with the new values. A patch without such a
     /// put is an event of its own. With `as_known`, a correction counts only once it is written.
@@ -185,11 +186,13 @@ impl Folder {
     /// Calls `pick` for each result, with the time at which values have expired.
     fn fold_record(&self, events: &[Event], rows: Range<usize>, pick: &mut impl FnMut(Correction<'_>, Option<i128>)) {
         let end = if let Fold::Latest { end_us } = self.fold { i128::from(end_us) * 1_000 } else { i128::MAX };
-        let is_written = |row: usize| i128::from(events[row].stamp) < end;
-        let rows = rows.filter(|row| is_written(*row) || !self.counts_from_write(&events[*row]));
         if let Fold::Corrections { until_us, .. } = self.fold {
-            let rows = in_order_of_effect(events, rows).into_iter();
-            let rows = rows.map(|row| (row, self.counts_from(&events[row])));
+            let mut reset = None;
+            let rows = in_order_of_effect(events, rows).into_iter().map(|row| {
+                reset = (events[row].operation == Operation::Reset).then_some(row).or(reset);
+                // What outlives a hard delete corrects nothing before it.
+                (row, self.counts_from(&events[row]).max(self.counts_from(&events[row.max(reset.unwrap_or(row))])))
+            });
             let rows = rows.filter(|(_, counts_from)| counts_from.div_euclid(1_000) < until_us);
             return corrections(&self.group, events, rows, |correction| pick(correction, None));
         }
@@ -201,10 +204,10 @@ impl Folder {
         let mut pick = |row: usize, setters: &Setters<usize>, time| {
             pick(Correction { row, setters: Some(setters), stamp: events[row].stamp, counts_from: 0 }, Some(time));
         };
-        for row in rows {
+        for row in self.counting_before(events, rows, end) {
             add(&mut setters, row);
             if events[row].operation == Operation::Reset {
-                standing.retain(|it| outlives(events, *it, row) && is_written(*it));
+                standing.retain(|it| outlives(events, *it, row));
                 standing.iter().for_each(|row| add(&mut setters, *row));
                 continue;
             }
@@ -216,6 +219,22 @@ impl Folder {
         if let (Fold::Latest { .. }, Some(&newest)) = (self.fold, standing.last()) {
             pick(newest, &setters, end);
         }
+    }
+
+    /// The rows of a record that count before a time. One that outlives a hard delete counts from its write.
+    fn counting_before(&self, events: &[Event], rows: Range<usize>, end: i128) -> impl Iterator<Item = usize> {
+        let mut first_written_reset = None;
+        let counts = |row: &usize| {
+            let event = &events[*row];
+            if event.operation == Operation::Reset {
+                first_written_reset = first_written_reset.into_iter().chain([*row]).min_by_key(|it| events[*it].stamp);
+                return event.time < end;
+            }
+            let waits =
+                self.counts_from_write(event) || first_written_reset.is_some_and(|it| outlives(events, *row, it));
+            !waits || i128::from(event.stamp) < end
+        };
+        Vec::from_iter(rows.rev().filter(counts)).into_iter().rev()
     }
 
     /// The first cut-off that sees an event.
