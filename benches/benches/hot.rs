@@ -214,6 +214,7 @@ fn assembly(criterion: &mut Criterion) {
             group: Arc::clone(&group_of_50),
             statuses: vec![EntityStatus::Found; rows.len()],
             event_times: vec![None; rows.len()],
+            patched: Vec::new(),
             columns,
             outputs: Arc::default(),
             failures: Vec::new(),

@@ -1,9 +1,11 @@
 """The rule of a record: each feature has the value of the newest event that sets it, online and in training."""
 
 import datetime as dt
+import json
 import os
 import random
 import signal
+import urllib.request
 from collections.abc import Callable
 from dataclasses import dataclass
 from pathlib import Path
@@ -242,11 +244,39 @@ def test_in_a_window_a_late_write_changes_nothing_that_was_known(
 def test_a_put_that_is_older_than_a_hard_delete_counts_from_its_write(
     store: granary.DevStore, group: granary.FeatureGroup
 ) -> None:
+    group.put({"id": "x", "at": START - HOUR, "a": 0})
     group.delete("x", START + DAY, hard=True)
     before = now()
     group.put({"id": "x", "at": START, "a": 1})
     assert trained(store, group.name, [("x", before), ("x", now())]) == [[None] * 3, [1, None, None]]
+    # The delete is after the last label.
+    assert trained(store, group.name, [("x", START + HOUR)]) == [[0, None, None]]
     assert served(store, group.name, ["x"]) == latest(store, group.name, ["x"]) == [[1, None, None]]
+
+
+def test_a_run_before_a_hard_delete_lacks_the_older_put_that_follows_it(
+    store: granary.DevStore, group: granary.FeatureGroup
+) -> None:
+    group.put({"id": "x", "at": START - HOUR, "a": 0})
+    group.delete("x", now(), hard=True)
+    group.put({"id": "x", "at": START, "a": 1})
+    name, clauses = f"{group.name}_runs", f"KEY (id) EVERY '1d' SINCE '{(now() - 3 * DAY).date()}'"
+    store.define(f"CREATE FEATURE VIEW {name} {clauses} AS SELECT id, a, b, c FROM latest({group.name})")
+    assert trained(store, name, [("x", now() - DAY)]) == [[0, None, None]]
+
+
+def test_feast_gets_the_time_and_the_age_of_each_feature(store: granary.DevStore, group: granary.FeatureGroup) -> None:
+    group.put({"id": "x", "at": START, "a": 1}, ttl=DAY)
+    group.put({"id": "y", "at": START, "a": 2})
+    group.put([{"id": id, "at": START + HOUR, "b": 3} for id in "xyz"], merge=True)
+    body = json.dumps({"features": [f"{group.name}:{it}" for it in "ab"], "entities": {"id": list("xyz")}}).encode()
+    url, headers = f"{store.endpoint}/get-online-features", {"Content-Type": "application/json"}
+    with urllib.request.urlopen(urllib.request.Request(url, body, headers)) as response:
+        _, a, b = json.load(response)["results"]
+    assert (a["values"], a["statuses"]) == ([None, 2, None], ["OUTSIDE_MAX_AGE", "PRESENT", "NULL_VALUE"])
+    assert (b["values"], b["statuses"]) == ([3] * 3, ["PRESENT"] * 3)
+    times = [dt.datetime.fromisoformat(it) for it in a["event_timestamps"] + b["event_timestamps"]]
+    assert times == [START] * 2 + [START + HOUR] * 4
 
 
 def test_only_a_group_with_a_horizon_takes_rows_from_the_future(group: granary.FeatureGroup) -> None:

@@ -55,7 +55,9 @@ pub use granary_row::ValueRef;
 pub use granary_row::columns::{Blobs, Column, ColumnBuilder, PutColumn, Texts, Validity, Values};
 pub use granary_shard_client::{Hedging, Settings as ReplicaSettings};
 pub use read::computed::{PlannedService, ServiceRead};
-pub use read::features::{EntityStatus, FeatureColumns, Features, FeaturesCommand, ResolvedSelection, Selection};
+pub use read::features::{
+    EntityStatus, FeatureColumns, Features, FeaturesCommand, PatchedRecord, ResolvedSelection, Selection,
+};
 pub use read::list::{ListCommand, ListCursor, ListResponse, ListedRecord};
 pub use read::online_state::OnlineState;
 pub use read::record::OnlineRecord;

@@ -53,10 +53,19 @@ impl PatchedRow<'_> {
         read_nanos: i128,
         is_kept: impl Fn(FeatureOrdinal) -> bool,
     ) -> Result<Option<Bytes>, Error> {
-        let counts = |time, ttl: Option<u64>| {
-            is_fresh(time, ttl.map(|seconds| expires_at(time, seconds)), look_back_seconds, read_nanos)
-        };
-        self.of_events(counts, is_kept)
+        self.of_events(|time, ttl| is_served(time, ttl, look_back_seconds, read_nanos), is_kept)
+    }
+
+    /// The event time of the event that sets a feature, and whether a read at `read_nanos` returns its value.
+    pub fn setter(
+        &self,
+        feature: FeatureOrdinal,
+        look_back_seconds: Option<u64>,
+        read_nanos: i128,
+    ) -> Option<(EventTime, bool)> {
+        let patch = self.patches.iter().find(|patch| patch.features.binary_search(&feature).is_ok());
+        let (time, ttl) = patch.map(|patch| (patch.version.event_time, patch.ttl_seconds)).or_else(|| self.put())?;
+        Some((time, is_served(time, ttl, look_back_seconds, read_nanos)))
     }
 
     /// The row with the values that a read at an event time would have returned, as far as no later event has replaced them.
@@ -82,8 +91,12 @@ impl PatchedRow<'_> {
         let others = self.patches.iter().filter(|it| counts(it.version.event_time, it.ttl_seconds) != put_counts);
         let mut others: Vec<_> = others.flat_map(|patch| &patch.features).collect();
         others.sort_unstable();
-        let is_served = |feature| is_kept(feature) || others.binary_search(&&feature).is_ok() != put_counts;
-        let part: Part<'_> = (self.row, &is_served);
+        let stays = |feature| is_kept(feature) || others.binary_search(&&feature).is_ok() != put_counts;
+        let part: Part<'_> = (self.row, &stays);
         combine(RowView::ttl_seconds_of(self.row), [part]).map(Some)
     }
+}
+
+fn is_served(time: EventTime, ttl_seconds: Option<u64>, look_back_seconds: Option<u64>, read_nanos: i128) -> bool {
+    is_fresh(time, ttl_seconds.map(|seconds| expires_at(time, seconds)), look_back_seconds, read_nanos)
 }

@@ -26,7 +26,7 @@ use super::FeatureReader;
 use super::error::FeastError;
 use super::plan::Plan;
 use super::request::{Columns, GetOnlineFeatures, Text, Value};
-use super::values::{FeastType, Scalar, scalars, statuses, to_f32, to_seconds};
+use super::values::{FeastType, Scalar, scalars, statuses_and_times, to_f32, to_seconds};
 use crate::grpc::router_for;
 use crate::metrics::Metrics;
 
@@ -151,11 +151,11 @@ fn vector(column: &Column, kind: FeastType, read: &FeatureColumns) -> FeatureVec
         Values::Lists(counts, elements) => lists(counts, elements, kind),
         values => scalars(values, kind).map(scalar).collect(),
     };
-    let values = values.into_iter().enumerate();
+    let (values, (statuses, times)) = (values.into_iter().enumerate(), statuses_and_times(read, column));
     FeatureVector {
         values: values.map(|(entity, val)| WireValue { val: column.present.get(entity).then_some(val) }).collect(),
-        statuses: statuses(read, Some(&column.present)).map(Into::into).collect(),
-        event_timestamps: read.event_times.iter().map(|time| time.map_or_else(Timestamp::default, timestamp)).collect(),
+        statuses: statuses.into_iter().map(Into::into).collect(),
+        event_timestamps: times.into_iter().map(|time| time.map_or_else(Timestamp::default, timestamp)).collect(),
     }
 }
 

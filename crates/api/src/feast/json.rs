@@ -5,8 +5,8 @@
 //!  "results": [{"values": [1, 2], "statuses": ["PRESENT", "NOT_FOUND"], "event_timestamps": ["…", "…"]}, …]}
 //! ```
 //!
-//! There is one result for each name. Features of one group have the same event times, and mostly the same statuses:
-//! these are written once and copied.
+//! There is one result for each name. Without patches, features of one group have the same event times, and mostly the
+//! same statuses: these are written once and copied.
 
 use std::io::Write;
 
@@ -16,7 +16,7 @@ use granary_types::{EventTime, FeatureType};
 
 use super::plan::{EchoedKey, Plan};
 use super::request::{GetOnlineFeatures, Value};
-use super::values::{FeastType, Scalar, scalars, statuses};
+use super::values::{FeastType, Scalar, scalars, statuses, statuses_and_times};
 use crate::json::{IN_MEMORY, json, list, separate, string};
 
 /// The event time of values that have none.
@@ -79,13 +79,17 @@ fn write_result(out: &mut Vec<u8>, column: &Column, kind: FeastType, read: &Feat
     out.extend_from_slice(br#"{"values":"#);
     write_values(out, column, kind);
     out.extend_from_slice(br#","statuses":"#);
-    if column.present.count() == shared.found {
-        out.extend_from_slice(&shared.statuses);
-    } else {
-        list(out, statuses(read, Some(&column.present)), |out, status| json(out, status.as_str_name()));
+    let is_shared = read.patched.is_empty() && column.present.count() == shared.found;
+    let own = (!is_shared).then(|| statuses_and_times(read, column));
+    match &own {
+        Some((statuses, _)) => list(out, statuses, |out, status| json(out, status.as_str_name())),
+        None => out.extend_from_slice(&shared.statuses),
     }
     out.extend_from_slice(br#","event_timestamps":"#);
-    out.extend_from_slice(&shared.event_times);
+    match own.filter(|(_, times)| *times != read.event_times) {
+        Some((_, times)) => list(out, times, write_event_time),
+        None => out.extend_from_slice(&shared.event_times),
+    }
     out.push(b'}');
 }
 

@@ -1,8 +1,8 @@
 //! Converts columns to Feast's types. For an Integral or a Fractional, a parameter of the feature can name another type.
 
 use granary_proto::feast::serving::FieldStatus;
-use granary_router::{EntityStatus, FeatureColumns, Validity, Values};
-use granary_types::{Feature, FeatureType, Scalar as Stored};
+use granary_router::{Column, EntityStatus, FeatureColumns, Validity, Values};
+use granary_types::{EventTime, Feature, FeatureType, Scalar as Stored};
 
 /// The parameter of a feature that names its type in Feast.
 const FEAST_TYPE: &str = "feast_type";
@@ -79,7 +79,20 @@ pub(super) fn to_f32(number: f64) -> f32 {
     number as f32
 }
 
-/// The status of a feature for each entity. Without `present`, every record has the feature.
+/// The status and the event time of a feature for each entity. They are those of the event that sets the feature.
+pub(super) fn statuses_and_times(read: &FeatureColumns, column: &Column) -> (Vec<FieldStatus>, Vec<Option<EventTime>>) {
+    let (mut statuses, mut times) = (Vec::from_iter(statuses(read, Some(&column.present))), read.event_times.clone());
+    for (entity, record) in read.patched.iter().filter(|_| !read.group.is_key_or_event_time(column.feature)) {
+        let Some((time, is_served)) = record.setter(column.feature) else { continue };
+        times[*entity] = Some(time);
+        if !is_served {
+            statuses[*entity] = FieldStatus::OutsideMaxAge;
+        }
+    }
+    (statuses, times)
+}
+
+/// The status of a feature for each entity without patches. Without `present`, every record has the feature.
 pub(super) fn statuses<'a>(
     read: &'a FeatureColumns,
     present: Option<&'a Validity>,

@@ -18,8 +18,8 @@ use granary_row::columns::{Column, ColumnBuilder};
 use granary_types::{Error, ErrorKind, EventTime, FeatureGroup, FeatureOrdinal};
 use tokio::sync::OwnedSemaphorePermit;
 
-pub use self::served_row::EntityStatus;
-use self::served_row::{ReadTime, served_row};
+pub use self::served_row::{EntityStatus, PatchedRecord};
+use self::served_row::{ReadTime, ServedRow, served_row};
 use crate::load_shedding::LoadGuard;
 use crate::read::computed::ServiceRead;
 use crate::read::response_size::ResponseSize;
@@ -104,6 +104,8 @@ pub struct FeatureColumns {
     pub statuses: Vec<EntityStatus>,
     /// The event time of each record, including expired ones; `None` for an entity without a record.
     pub event_times: Vec<Option<EventTime>>,
+    /// The records that have patches, with their indexes.
+    pub patched: Vec<(usize, PatchedRecord)>,
     /// One column for each feature, in the order of the request; empty if a tensor was requested.
     pub columns: Vec<Column>,
     /// The name and the place of each feature among those of all selections; empty if no selection has a role or outputs.
@@ -436,6 +438,7 @@ struct FeatureColumnsBuilder<'a> {
     selection: &'a ResolvedSelection,
     statuses: Vec<EntityStatus>,
     event_times: Vec<Option<EventTime>>,
+    patched: Vec<(usize, PatchedRecord)>,
     has_columns: bool,
     columns: ColumnBuilder,
     failures: Vec<(usize, Error)>,
@@ -451,6 +454,7 @@ impl<'a> FeatureColumnsBuilder<'a> {
             columns: ColumnBuilder::new(&selection.projection.group.schema, ordinals, entities),
             statuses: Vec::with_capacity(entities),
             event_times: Vec::with_capacity(entities),
+            patched: Vec::new(),
             failures: Vec::new(),
         }
     }
@@ -475,8 +479,8 @@ impl<'a> FeatureColumnsBuilder<'a> {
         time: ReadTime,
         tensor: Option<&mut TensorBuilder>,
     ) -> Result<(EntityStatus, Option<EventTime>), Error> {
-        let (status, event_time, served) =
-            served_row(found, &self.selection.projection.group, self.selection.look_back_seconds, time)?;
+        let record = served_row(found, &self.selection.projection.group, self.selection.look_back_seconds, time)?;
+        let (status, ServedRow { event_time, row: served, patched }) = (record.status(), record);
         let merged;
         let row = match (&self.selection.defaults, served.as_deref().map(RowView::open).transpose()?) {
             (Some(defaults), None) => Some(RowView::open(&defaults.row)?),
@@ -492,12 +496,13 @@ impl<'a> FeatureColumnsBuilder<'a> {
         if let Some(row) = row.filter(|_| self.has_columns) {
             self.columns.push(&row)?;
         }
+        self.patched.extend(patched.map(|record| (entity, record)));
         Ok((status, event_time))
     }
 
     fn into_columns(self) -> FeatureColumns {
-        let Self { selection, statuses, event_times, columns, failures, .. } = self;
+        let Self { selection, statuses, event_times, patched, columns, failures, .. } = self;
         let (group, outputs) = (Arc::clone(&selection.projection.group), Arc::clone(&selection.outputs));
-        FeatureColumns { group, statuses, event_times, columns: columns.into_columns(), outputs, failures }
+        FeatureColumns { group, statuses, event_times, patched, columns: columns.into_columns(), outputs, failures }
     }
 }

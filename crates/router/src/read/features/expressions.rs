@@ -118,6 +118,7 @@ impl Router {
                 .map(|is_read| if is_read { EntityStatus::Found } else { EntityStatus::Failed })
                 .collect(),
             event_times: are_read().map(|is_read| is_read.then_some(cut_off)).collect(),
+            patched: Vec::new(),
             columns: evaluated.columns,
             outputs: Arc::clone(&plan.outputs),
             failures: failures.into_iter().collect(),

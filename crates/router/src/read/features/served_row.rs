@@ -4,7 +4,7 @@ use bytes::Bytes;
 use granary_proto::internal::RowResult;
 use granary_proto::internal::row_result::Status;
 use granary_row::PatchedRow;
-use granary_types::{Error, EventTime, FeatureGroup};
+use granary_types::{Error, EventTime, FeatureGroup, FeatureOrdinal, Patch};
 
 /// The result of reading an entity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -27,7 +27,45 @@ pub(super) enum ReadTime {
     At(EventTime),
 }
 
-/// The status and the event time of a record, and the row with its values at that time.
+/// A record as a read finds it.
+#[derive(Default)]
+pub(super) struct ServedRow {
+    /// `None` without a record.
+    pub(super) event_time: Option<EventTime>,
+    /// `None` also if all values have expired.
+    pub(super) row: Option<Bytes>,
+    pub(super) patched: Option<PatchedRecord>,
+}
+
+impl ServedRow {
+    pub(super) fn status(&self) -> EntityStatus {
+        match (&self.row, self.event_time) {
+            (Some(_), _) => EntityStatus::Found,
+            (None, Some(_)) => EntityStatus::Expired,
+            (None, None) => EntityStatus::NotFound,
+        }
+    }
+}
+
+/// The events of a record whose features have their own times.
+#[derive(Debug, Clone, PartialEq)]
+pub struct PatchedRecord {
+    put_time: Option<EventTime>,
+    patches: Vec<Patch>,
+    row: Bytes,
+    look_back_seconds: Option<u64>,
+    read_nanos: i128,
+}
+
+impl PatchedRecord {
+    /// The event time of the event that sets a feature, and whether the read has returned its value.
+    pub fn setter(&self, feature: FeatureOrdinal) -> Option<(EventTime, bool)> {
+        let values = PatchedRow { put_time: self.put_time, patches: &self.patches, row: &self.row };
+        values.setter(feature, self.look_back_seconds, self.read_nanos)
+    }
+}
+
+/// A record with its values at that time.
 ///
 /// # Errors
 /// `Invalid` if the online store no longer has these values.
@@ -36,13 +74,13 @@ pub(super) fn served_row(
     group: &FeatureGroup,
     look_back_seconds: Option<u64>,
     time: ReadTime,
-) -> Result<(EntityStatus, Option<EventTime>, Option<Bytes>), Error> {
+) -> Result<ServedRow, Error> {
     let nanos = match time {
         ReadTime::Now(nanos) => nanos.into(),
         ReadTime::At(at) => check_unchanged_since(found, at).map(|()| at.nanos())?,
     };
     if found.status() != Status::Found && !found.expired {
-        return Ok((EntityStatus::NotFound, None, None));
+        return Ok(ServedRow::default());
     }
     let (put_time, patches) = found.events()?;
     let values = PatchedRow { put_time, patches: &patches, row: &found.row };
@@ -51,7 +89,15 @@ pub(super) fn served_row(
     } else {
         values.served(look_back_seconds, nanos, |it| group.is_key_or_event_time(it))?
     };
-    Ok((if row.is_some() { EntityStatus::Found } else { EntityStatus::Expired }, Some(values.event_time()), row))
+    let event_time = Some(values.event_time());
+    let patched = (!patches.is_empty()).then(|| PatchedRecord {
+        put_time,
+        patches,
+        row: found.row.clone(),
+        look_back_seconds,
+        read_nanos: nanos,
+    });
+    Ok(ServedRow { event_time, row, patched })
 }
 
 fn check_unchanged_since(found: &RowResult, at: EventTime) -> Result<(), Error> {

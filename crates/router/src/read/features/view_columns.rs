@@ -38,5 +38,5 @@ pub(super) fn compute(
         event_times.push(cut_off);
     }
     let (group, outputs) = (Arc::clone(&projection.group), Arc::clone(outputs));
-    FeatureColumns { group, statuses, event_times, columns, outputs, failures }
+    FeatureColumns { group, statuses, event_times, patched: Vec::new(), columns, outputs, failures }
 }
