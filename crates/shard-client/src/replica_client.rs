@@ -178,7 +178,11 @@ impl ReplicaClient {
                     continue;
                 }
             };
-            let Some(time) = deadline.remaining(&self.runtime, self.settings.attempt_timeout) else { break };
+            let Some(time) = deadline.remaining(&self.runtime, self.settings.attempt_timeout) else {
+                let message = format!("the timeout has passed before the shard was called: shard={shard}");
+                last_error.get_or_insert(ReplicaCallError::Refused(Error::new(ErrorKind::Unavailable, message)));
+                break;
+            };
             if !is_paid && !self.retry_budget.withdraw(self.runtime.instant()) {
                 break;
             }

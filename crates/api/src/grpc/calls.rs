@@ -157,7 +157,6 @@ impl Dispatcher {
     async fn reply(&self, call: v1::Call, arrived: Instant, (own, shared): Room) -> (v1::Reply, Held) {
         let (runtime, caller, id) = (self.service.router.runtime(), self.caller.for_call(), call.id);
         let timeout = (call.timeout_ms > 0).then(|| Duration::from_millis(call.timeout_ms.into()));
-        let due = timeout.map(|timeout| arrived + timeout / 10 * 9);
         let timeout = timeout.map(|timeout| timeout.saturating_sub(runtime.instant() - arrived));
         let trace = runtime.trace(self.origin.clone());
         let response = trace.context().scope(async {
@@ -173,12 +172,8 @@ impl Dispatcher {
             });
             self.service.count(operation, work).await
         });
-        let mut reply = v1::Reply::new(id, response.await);
+        let reply = v1::Reply::new(id, response.await);
         drop((trace, shared));
-        // The router gives up a little early, and then names only what it was waiting for.
-        if !reply.error_code.is_empty() && due.is_some_and(|due| runtime.instant() >= due) {
-            reply.error_message.insert_str(0, "the call's timeout has passed: ");
-        }
         let memory = caller.take_response_memory().filter(|_| reply.error_code.is_empty());
         if let Some(meter) = caller.meter().filter(|_| reply.retry_after_ms > 0) {
             let delay = meter.refusal_delay(runtime, throttling::delay_max(true, timeout), runtime.instant());

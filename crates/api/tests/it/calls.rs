@@ -109,7 +109,7 @@ async fn a_call_that_hangs_has_its_own_deadline_and_delays_no_other() {
         responses.iter().flat_map(|it| &it.replies).map(|it| (it.id, it.error_code.as_str())).collect();
     assert_eq!(replies, [(2, "invalid"), (3, "invalid"), (1, "unknown")]);
     let message = &responses.iter().flat_map(|it| &it.replies).last().expect("a reply").error_message;
-    assert!(message.starts_with("the call's timeout has passed"), "{message}");
+    assert!(message.contains("did not respond in time"), "{message}");
     assert!(responses.last().is_some_and(|it| it.is_last));
 }
 
