@@ -147,6 +147,7 @@ impl Cluster {
                     session: Session::default(),
                     rng: self.seed.fork(&name),
                     only_reads,
+                    puts: Vec::new(),
                 };
                 self.world.run_on(&client_host.host, client.run());
             }

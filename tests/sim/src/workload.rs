@@ -105,6 +105,8 @@ pub(crate) struct ClientTask {
     pub(crate) session: Session,
     pub(crate) rng: Rng,
     pub(crate) only_reads: bool,
+    /// Its acknowledged puts.
+    pub(crate) puts: Vec<(WriteId, WriteCall, PutCommand)>,
 }
 
 impl ClientTask {
@@ -122,7 +124,8 @@ impl ClientTask {
         match self.rng.below(100) {
             0..=69 if self.only_reads => self.get().await,
             _ if self.only_reads => self.batch_get().await,
-            0..=33 => self.put().await,
+            0..=30 => self.put().await,
+            31..=33 => self.repeat_put().await,
             34..=37 => self.put_expired().await,
             38..=49 => self.update().await,
             50..=57 => self.delete(false).await,
@@ -183,7 +186,17 @@ impl ClientTask {
         };
         let call = WriteCall { key: Key::new(group, key), change, event_time, write_id: hex(id) };
         let router = self.router.clone();
-        self.write(id, call, || router.put(command.clone())).await;
+        if self.write(id, call.clone(), || router.put(command.clone())).await {
+            self.puts.push((id, call, command));
+        }
+    }
+
+    /// Sends an earlier put again, perhaps after restarts and snapshots. It must have no effect.
+    async fn repeat_put(&mut self) {
+        if !self.puts.is_empty() {
+            let (router, (id, call, command)) = (self.router.clone(), self.rng.pick(&self.puts).clone());
+            self.write(id, call, || router.put(command.clone())).await;
+        }
     }
 
     /// Puts a new record that has already expired. Half of the time it puts the record again soon after, with the same
@@ -265,8 +278,9 @@ impl ClientTask {
         self.write(id, call, || router.delete_record(command.clone())).await;
     }
 
-    /// Makes a write. If its outcome is unknown, half of the time it is retried with the same write id.
-    async fn write<F>(&mut self, id: WriteId, call: WriteCall, attempt: impl Fn() -> F)
+    /// Makes a write. If its outcome is unknown, half of the time it is retried with the same write id. Returns whether it
+    /// was acknowledged.
+    async fn write<F>(&mut self, id: WriteId, call: WriteCall, attempt: impl Fn() -> F) -> bool
     where
         F: Future<Output = Result<granary_router::WriteAck, Error>>,
     {
@@ -283,7 +297,7 @@ impl ClientTask {
                         became_online: Some(written.became_online),
                     };
                     self.client.end(Outcome::Written(ack), None);
-                    false
+                    return true;
                 }
                 Err(error) => {
                     let outcome = self.outcome_of(id, &error);
@@ -293,9 +307,10 @@ impl ClientTask {
                 }
             };
             if !is_unknown || self.rng.per_mille(500) {
-                return;
+                break;
             }
         }
+        false
     }
 
     /// A write has failed only if it certainly had no effect. If a rejected request arrives twice, the second one may
