@@ -387,23 +387,25 @@ impl Round {
         }
     }
 
-    /// The writes that have arrived after a newer hard delete, and that no later one has removed by then.
-    fn after_hard_deletes(&self) -> impl Iterator<Item = Event> {
-        self.good.iter().enumerate().filter_map(|(index, event)| {
-            let is_hard = |it: &&Event| it.kind == Kind::Delete(v1::DeletionMode::Hard) && it.record == event.record;
-            let deletes = |events: &[Event]| events.iter().filter(is_hard).map(|it| it.time).collect::<Vec<_>>();
-            let is_hidden = deletes(&self.good[..index]).iter().any(|time| *time > event.time);
-            let is_removed =
-                deletes(&self.good[index..]).iter().any(|time| (event.time..=event.written).contains(time));
-            (event.kind != Kind::Load && is_hidden && !is_removed).then_some(*event)
+    /// The good events, each with whether it is a put or a soft delete that has arrived after a newer hard delete.
+    fn after_hard_deletes(&self) -> impl Iterator<Item = (&Event, bool)> {
+        self.good.iter().enumerate().map(|(index, event)| {
+            let is_online = matches!(event.kind, Kind::Put { .. } | Kind::Delete(v1::DeletionMode::Soft));
+            (event, is_online && hard_deletes(&self.good[..index], event.record).any(|time| time > event.time))
         })
     }
 
-    /// Gives the oracle the good events at their event times, those after a hard delete again at their writes, and reads it
-    /// at each cut-off.
+    /// Gives the oracle the good events at their event times, but those after a hard delete at their writes, unless a later
+    /// one has removed them by then. Reads it at each cut-off.
     async fn replay(&self, oracle: &mut Store, cut_offs: &[u64]) -> Vec<Values> {
-        let in_time = self.good.iter().map(|event| Event { written: event.time, ..*event });
-        let mut events: Vec<_> = in_time.chain(self.after_hard_deletes()).collect();
+        let replayed = |(index, (event, is_after)): (usize, (&Event, bool))| {
+            let removes = |time| (event.time..=event.written).contains(&time);
+            match is_after {
+                true => (!hard_deletes(&self.good[index..], event.record).any(removes)).then_some(*event),
+                false => Some(Event { written: event.time, ..*event }),
+            }
+        };
+        let mut events: Vec<_> = self.after_hard_deletes().enumerate().filter_map(replayed).collect();
         events.sort_by_key(|event| event.written);
         let (mut events, mut served) = (events.into_iter().peekable(), Vec::new());
         for cut_off in cut_offs {
@@ -437,6 +439,12 @@ impl Round {
     }
 }
 
+/// The event times of the hard deletes of a record.
+fn hard_deletes(events: &[Event], record: i64) -> impl Iterator<Item = u64> {
+    let is_hard = move |it: &&Event| it.kind == Kind::Delete(v1::DeletionMode::Hard) && it.record == record;
+    events.iter().filter(is_hard).map(|it| it.time)
+}
+
 fn from_environment(name: &str) -> Option<u64> {
     std::env::var(name).ok().map(|text| text.parse().expect("a number"))
 }
@@ -466,7 +474,7 @@ async fn a_training_set_has_what_the_online_store_serves() {
         for (cut_off, served) in cut_offs.iter().zip(&served).step_by(23) {
             let rows = [subject.latest_rows(*cut_off).await, served[1].clone()];
             round.assert_equal("SQL", *cut_off, &rows, served, |it| {
-                round.after_hard_deletes().all(|event| event.record != it)
+                round.after_hard_deletes().all(|(event, is_after)| !is_after || event.record != it)
             });
         }
 
