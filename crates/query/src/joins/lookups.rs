@@ -128,7 +128,7 @@ impl Lookups {
         lookups.start + self.cut_offs[lookups].partition_point(|cut_off| cut_off.nanos() < write.0.into())
     }
 
-    /// The events of the spine's keys in a batch of the history, if `is_wanted` holds for the lookups that see them.
+    /// The events of the keys that have lookups in a batch of the history, if `is_wanted` holds for those that see them.
     ///
     /// # Errors
     /// `MissingColumn`; `Damaged` for an invalid event of one of the spine's keys.
@@ -147,7 +147,7 @@ impl Lookups {
             let arrival = columns.arrival(row, &event)?;
             let visible_at = self.visible_at(&event, arrival);
             let first = start + self.cut_offs[start..end].partition_point(|cut_off| *cut_off < visible_at);
-            if is_wanted(&(first..end)) {
+            if start < end && is_wanted(&(first..end)) {
                 visible.push(VisibleEvent { row, event, arrival, lookups: first..end, is_cut_short: false });
             }
         }

@@ -74,16 +74,12 @@ struct Rules {
 fn oracle(rows: &[Row], spine: SpineRow, rules: Rules) -> Option<i64> {
     let (key, cut_off) = (spine.key?, i128::from(spine.cut_off?));
     let is_taken_back = |row: &Row| rows.iter().any(|marker| marker.kind == Kind::Revert(row.version.stamp));
+    let stays = |row: &&Row| (row.key, row.kind) == (key, Kind::Reset) && !is_taken_back(row);
+    let resets: Vec<Version> = rows.iter().filter(stays).map(|reset| reset.version).collect();
     // The online store takes an older write after a hard delete.
     let counts_from_write = |row: &Row| {
-        let is_outlived = |reset: &&Row| {
-            (reset.key, reset.kind) == (key, Kind::Reset)
-                && supersedes(&reset.version, &row.version)
-                && reset.version.stamp < row.version.stamp
-        };
-        matches!(row.kind, Kind::Put | Kind::Delete)
-            && !row.imported
-            && rows.iter().filter(is_outlived).any(|reset| !is_taken_back(reset))
+        let is_outlived = |reset: &Version| supersedes(reset, &row.version) && reset.stamp < row.version.stamp;
+        matches!(row.kind, Kind::Put | Kind::Delete) && !row.imported && resets.iter().any(is_outlived)
     };
     let is_known = |row: &Row| {
         let is_written = match rules.only_written_by_cut_off {
@@ -308,6 +304,20 @@ proptest! {
         let want: Vec<Option<i64>> = asked.iter().map(|asked| oracle(&rows, *asked, rules)).collect();
         prop_assert_eq!(joined(&rows, &asked, rules, chunk), want);
     }
+}
+
+#[test]
+fn the_hard_delete_of_a_key_without_a_cut_off_must_not_hide_events_of_another_key() {
+    let row = |key, kind, time, stamp| Row {
+        key,
+        version: Version { event_time: EventTime::from_nanos(time).expect("1970"), stamp: WriteStamp(stamp) },
+        kind,
+        imported: false,
+        ttl_seconds: None,
+        effective_stamp: None,
+    };
+    let asked = [SpineRow { key: Some(0), cut_off: Some(1) }, SpineRow { key: Some(1), cut_off: None }];
+    assert_eq!(joined(&[row(0, Kind::Put, 1, 9), row(1, Kind::Reset, 2, 3)], &asked, NO_RULES, 2), [Some(0), None]);
 }
 
 /// Imported rows may have the same event time and write time.
