@@ -29,7 +29,7 @@ impl PatchedRow<'_> {
 
     /// The event time of the newest event.
     pub fn event_time(&self) -> EventTime {
-        self.events().last().map_or(EventTime::MIN, |(time, _)| time)
+        self.patches.last().map(|patch| patch.version.event_time).or(self.put_time).unwrap_or(EventTime::MIN)
     }
 
     /// The longest time to live of the events, if they all have one.

@@ -150,7 +150,7 @@ pub(super) fn result_of(key: &[u8], stored: StoredCell, projection: &[FeatureOrd
     let hard_deletes = hard_deletes.collect();
     let StoredCell { cell, patches, is_expired, is_reverted, origin, .. } = stored;
     let version = cell.latest.as_ref().map(|latest| latest.version);
-    let without_row = RowResult {
+    let mut result = RowResult {
         event_seconds: version.map_or(0, |version| version.event_time.seconds()),
         event_nanos: version.map_or(0, |version| version.event_time.subsec_nanos()),
         stamp: version.map_or(0, |version| version.stamp.0),
@@ -161,16 +161,14 @@ pub(super) fn result_of(key: &[u8], stored: StoredCell, projection: &[FeatureOrd
         hard_deletes,
         ..status(Status::NotFound)
     };
-    let row = cell.latest.and_then(|latest| latest.value);
-    let (without_row, row) = match patches {
-        None => (without_row, row),
-        Some(Patches { list, row: patched, changed_at }) => {
-            let (patches, expired) = (list.iter().map(patch_to_wire).collect(), patched.is_none());
-            (RowResult { patches, patched_at: changed_at.0, has_put: row.is_some(), expired, ..without_row }, patched)
-        }
-    };
-    let Some(row) = row else { return without_row };
-    let row = if projection.is_empty() {
+    let mut row = cell.latest.and_then(|latest| latest.value);
+    if let Some(Patches { list, row: patched, changed_at }) = patches {
+        (result.patches, result.patched_at) = (list.iter().map(patch_to_wire).collect(), changed_at.0);
+        (result.has_put, result.expired) = (row.is_some(), patched.is_none());
+        row = patched;
+    }
+    let Some(row) = row else { return result };
+    result.row = if projection.is_empty() {
         row
     } else {
         match granary_row::project(&row, projection) {
@@ -182,7 +180,8 @@ pub(super) fn result_of(key: &[u8], stored: StoredCell, projection: &[FeatureOrd
             }
         }
     };
-    RowResult { status: Status::Found.into(), row, ..without_row }
+    result.set_status(Status::Found);
+    result
 }
 
 fn status(status: Status) -> RowResult {

@@ -3,6 +3,8 @@
 //! A record that several reads ask for is requested once. However hot a record is, its shard reads it once for each request.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
+use std::mem::take;
 use std::sync::Arc;
 
 use granary_proto::internal::{Projection, RecordKey, RowResult, ShardReadRequest, ShardRows};
@@ -34,7 +36,7 @@ pub(crate) struct KeysToRead {
 }
 
 /// The row of a key, and the index that its shard had applied.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct AppliedRow {
     pub(crate) row: RowResult,
     pub(crate) applied_index: u64,
@@ -50,9 +52,17 @@ pub(super) struct MergedReads {
     pub(super) places: Places,
 }
 
-/// For each key of each read, in their order: the index of its part, and its index in that part.
+/// Where the row is for each key of each read, in their order.
 #[derive(Debug, Default)]
-pub(super) struct Places(Vec<(usize, usize)>);
+pub(super) struct Places(Vec<Place>);
+
+#[derive(Debug, Clone, Copy)]
+enum Place {
+    /// The index of its part, and its index in that part.
+    InPart(usize, usize),
+    /// The index of an earlier key for the same record.
+    SameAs(usize),
+}
 
 impl MergedReads {
     pub(super) fn of(consistency: &Consistency, reads: &[KeysToRead]) -> Self {
@@ -73,10 +83,19 @@ impl MergedReads {
                 let same_key =
                     (part, key.feature_group, &key.record, key.epoch, key.look_back_seconds, key.reader, ordinals);
                 let request = &mut merged.parts[part];
-                let known =
-                    index_by_key.entry(same_key).and_modify(|index: &mut usize| request.keys[*index].repeats += 1);
-                let index = *known.or_insert_with(|| add_key(request, key, (!are_whole).then_some(ordinals)));
-                merged.places.0.push((part, index));
+                let place = match index_by_key.entry(same_key) {
+                    Entry::Occupied(known) => {
+                        let (index, first): (usize, usize) = *known.get();
+                        request.keys[index].repeats += 1;
+                        Place::SameAs(first)
+                    }
+                    Entry::Vacant(new) => {
+                        let index = add_key(request, key, (!are_whole).then_some(ordinals));
+                        new.insert((index, merged.places.0.len()));
+                        Place::InPart(part, index)
+                    }
+                };
+                merged.places.0.push(place);
             }
         }
         for part in &mut merged.parts {
@@ -101,11 +120,16 @@ fn add_key(part: &mut ShardReadRequest, key: &RecordKey, ordinals: Option<&[u32]
 
 impl Places {
     /// The row of each key of each read, in their order; `None` where the part has no response.
-    pub(super) fn rows(&self, responses: &[Option<ShardRows>]) -> Vec<Option<AppliedRow>> {
-        let row = |(part, index): &(usize, usize)| {
-            let ShardRows { applied_index, rows, .. } = responses[*part].as_ref()?;
-            Some(AppliedRow { row: rows[*index].clone(), applied_index: *applied_index })
-        };
-        self.0.iter().map(row).collect()
+    pub(super) fn rows(&self, mut responses: Vec<Option<ShardRows>>) -> Vec<Option<AppliedRow>> {
+        let mut rows: Vec<Option<AppliedRow>> = Vec::with_capacity(self.0.len());
+        for place in &self.0 {
+            rows.push(match *place {
+                Place::InPart(part, index) => responses[part]
+                    .as_mut()
+                    .map(|it| AppliedRow { row: take(&mut it.rows[index]), applied_index: it.applied_index }),
+                Place::SameAs(first) => rows[first].clone(),
+            });
+        }
+        rows
     }
 }

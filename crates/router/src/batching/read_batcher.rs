@@ -133,7 +133,7 @@ impl Sender {
             Destination::Node(node) => self.read_node(node, parts, &began, deadline).await?,
             Destination::Shard(_) => vec![Some(Box::pin(read_shard(&self.context, &parts[0], deadline)).await?)],
         };
-        Ok(places.rows(&responses))
+        Ok(places.rows(responses))
     }
 
     /// Returns the response to each part, if there is one that may be used.

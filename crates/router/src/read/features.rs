@@ -496,7 +496,9 @@ impl<'a> FeatureColumnsBuilder<'a> {
         if let Some(row) = row.filter(|_| self.has_columns) {
             self.columns.push(&row)?;
         }
-        self.patched.extend(patched.map(|record| (entity, record)));
+        if let Some(record) = patched {
+            self.patched.push((entity, *record));
+        }
         Ok((status, event_time))
     }
 

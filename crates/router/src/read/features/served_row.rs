@@ -34,7 +34,7 @@ pub(super) struct ServedRow {
     pub(super) event_time: Option<EventTime>,
     /// `None` also if all values have expired.
     pub(super) row: Option<Bytes>,
-    pub(super) patched: Option<PatchedRecord>,
+    pub(super) patched: Option<Box<PatchedRecord>>,
 }
 
 impl ServedRow {
@@ -90,12 +90,8 @@ pub(super) fn served_row(
         values.served(look_back_seconds, nanos, |it| group.is_key_or_event_time(it))?
     };
     let event_time = Some(values.event_time());
-    let patched = (!patches.is_empty()).then(|| PatchedRecord {
-        put_time,
-        patches,
-        row: found.row.clone(),
-        look_back_seconds,
-        read_nanos: nanos,
+    let patched = (!patches.is_empty()).then(|| {
+        Box::new(PatchedRecord { put_time, patches, row: found.row.clone(), look_back_seconds, read_nanos: nanos })
     });
     Ok(ServedRow { event_time, row, patched })
 }
