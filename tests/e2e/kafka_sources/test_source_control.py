@@ -179,12 +179,12 @@ def test_rejected_messages_are_kept_and_replayed_once(granary, broker):
 def test_a_message_beyond_the_horizon_is_rejected_and_can_be_replayed(granary, broker):
     topic = broker.create_topic()
     broker.send(topic, [*events([0]), *events([1], at=time_text(int(time.time()) + 86_400))])
-    granary.define(group("ahead"), source("ahead", topic))
-    assert granary.numbers("ahead") == [0]
-    assert ["granary_horizon" in it["reason"] for it in granary.rejected("ahead")] == [True]
-    granary.run("feature-group", "tag", "ahead", "granary_horizon=2d")
-    wait_until(lambda: granary.source("replay", "ahead")["replayed"], PATIENCE, "the horizon has reached the replay")
-    assert (granary.numbers("ahead"), granary.rejected("ahead")) == ([0, 1], [])
+    granary.define(group("forecast"), source("forecast", topic))
+    assert granary.numbers("forecast") == [0]
+    assert ["granary_horizon" in it["reason"] for it in granary.rejected("forecast")] == [True]
+    granary.run("feature-group", "tag", "forecast", "granary_horizon=2d")
+    wait_until(lambda: granary.source("replay", "forecast")["replayed"], PATIENCE, "the horizon has reached the replay")
+    assert (granary.numbers("forecast"), granary.rejected("forecast")) == ([0, 1], [])
 
 
 def test_a_replay_replaces_earlier_writes_and_no_later_ones(granary, broker):
