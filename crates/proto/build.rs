@@ -2,7 +2,8 @@
 //!
 //! One pass generates messages and clients, a second one the server traits. Server traits return responses made of
 //! stored rows as bytes that are encoded already (`src/encoded_message.rs`), and take puts as undecoded bytes
-//! (`src/raw_message.rs`). Columns of numbers have a message type of their own (`src/packed_fixed64.rs`).
+//! (`src/raw_message.rs`). Columns of numbers and the results of reads have message types of their own
+//! (`src/packed_fixed64.rs`, `src/row_result.rs`).
 
 use std::path::{Path, PathBuf};
 
@@ -115,8 +116,10 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         .boxed(".granary.internal.v1.Write.kind.v12")
         .boxed(".granary.v1.FeatureGroup.serving_log")
         .boxed(".granary.v1.FeatureGroup.rejected_messages")
+        .message_attribute(".granary.internal.v1.RowDetails", "#[derive(Eq, Hash)]")
         .build_server(false)
         .codec_path("crate::codec::Codec")
+        .extern_path(".granary.internal.v1.RowResult", "crate::internal::RowResult")
         .extern_path(".granary.v1.Doubles", "crate::PackedFixed64<f64>")
         .extern_path(".granary.v1.Integers", "crate::PackedFixed64<i64>");
     for name in SERIALIZED {

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use bytes::Bytes;
-use granary_proto::internal::row_result::Status as RowStatus;
+use granary_proto::internal::RowStatus;
 use granary_proto::internal::served_sample_server::ServedSample;
 use granary_proto::internal::{ReadServedSampleRequest, ReadServedSampleResponse, RecordKey, RowResult, ServedRecord};
 use granary_row::PatchedRow;
@@ -84,7 +84,7 @@ impl ServedRecords {
             event_seconds: values.event_time().seconds(),
             read_at_us,
             reader: key.reader,
-            is_expired: found.expired || is_found && row.is_none(),
+            is_expired: found.details().expired || is_found && row.is_none(),
         };
         let (mut groups, id) = (self.groups.lock(), (key.feature_group, key.reader));
         groups.bytes += bytes_of(&served);

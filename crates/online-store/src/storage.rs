@@ -13,3 +13,7 @@ pub(crate) mod rows;
 pub(crate) mod sstable;
 pub(crate) mod state_hash;
 pub(crate) mod yielding;
+
+/// How many keys are looked up together: enough for the processor to wait for many cache misses at a time, and few
+/// enough that their cells stay in its cache and that writers wait for the memtable only for microseconds.
+pub(crate) const LOOKUP_BATCH_KEYS: usize = 32;

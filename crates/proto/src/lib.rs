@@ -13,6 +13,7 @@ mod packed_fixed64;
 mod profile;
 mod quota;
 mod raw_message;
+mod row_result;
 pub mod signature;
 mod source;
 mod usage;
@@ -56,6 +57,8 @@ mod packages {
             pub mod v1 {
                 tonic::include_proto!("granary.internal.v1");
                 include_servers!("granary.internal.v1");
+
+                pub use crate::row_result::RowResult;
             }
         }
     }

@@ -22,7 +22,7 @@ use bytes::Bytes;
 use futures::{StreamExt, stream};
 use granary_auth::{Action, Caller, HiddenFeatures};
 use granary_placement::slot_of;
-use granary_proto::internal::row_result::Status;
+use granary_proto::internal::RowStatus as Status;
 use granary_proto::internal::{Projection, RecordKey, RowResult};
 use granary_proto::v1::PrincipalUsage;
 use granary_quotas::{GroupUse, Rate};
@@ -437,7 +437,8 @@ impl BatchRead {
         let fan_out = router.context.settings.read_fan_out_max.max(1);
         // A request that waits for its turn would bring its votes too late.
         let began = (self.consistency == Consistency::Linearizable && requests.len() <= fan_out)
-            .then(|| router.context.leader_check.begin_read(routed.iter().map(|key| (key.destination, key.shard))));
+            .then(|| by_shard(&routed).map(|keys| (keys[0].destination, keys[0].shard)))
+            .map(|shards| router.context.leader_check.begin_read(shards));
         let responses = match requests[..] {
             // Nearly every small read. It does not need the cost of concurrent calls.
             [only] => self.read_keys(router, only, began, deadline).await,
@@ -473,14 +474,15 @@ impl BatchRead {
                 *retry = Some(RetryCause { reason: "no_route", stale: None });
             }
         }
+        routed.sort_unstable_by_key(|key| (key.shard, key.index));
         if by_node {
-            let shards = routed.iter().map(|key| key.shard);
+            let shards = by_shard(&routed).map(|keys| keys[0].shard);
             let nodes = router.context.replicas.choose_nodes(&view, self.consistency.policy(), shards);
-            for (key, node) in routed.iter_mut().zip(nodes) {
-                key.destination = node.map_or(key.destination, Destination::Node);
+            for (keys, node) in routed.chunk_by_mut(|one, other| one.shard == other.shard).zip(nodes) {
+                keys.iter_mut().for_each(|key| key.destination = node.map_or(key.destination, Destination::Node));
             }
+            routed.sort_by_key(|key| key.destination);
         }
-        routed.sort_unstable_by_key(|key| (key.destination, key.shard, key.index));
         routed
     }
 
@@ -498,7 +500,7 @@ impl BatchRead {
         };
         let first = read(keys[0].destination, keys, began).await;
         let (mut repeated, mut start) = (Vec::new(), 0);
-        for of_shard in keys.chunk_by(|one, other| one.shard == other.shard) {
+        for of_shard in by_shard(keys) {
             if first.1.as_ref().is_ok_and(|rows| rows[start].is_none()) {
                 repeated.push(Box::pin(read(Destination::Shard(of_shard[0].shard), of_shard, None)));
             }
@@ -536,9 +538,12 @@ impl BatchRead {
         rows: Vec<Option<AppliedRow>>,
         retry: &mut Option<RetryCause>,
     ) {
+        let mut observed = None;
         for (RoutedKey { shard, index, epoch, .. }, row) in requested.iter().zip(rows) {
             let Some(AppliedRow { row, applied_index }) = row else { continue };
-            self.session.observe(cluster, *shard, applied_index);
+            if observed.replace((shard, applied_index)) != Some((shard, applied_index)) {
+                self.session.observe(cluster, *shard, applied_index);
+            }
             let key = &mut self.keys[*index];
             match row.status() {
                 Status::Found | Status::NotFound => {
@@ -591,7 +596,7 @@ impl BatchRead {
     /// identifier. The "row" of a view's entity is its cell.
     pub(crate) fn results(self) -> impl Iterator<Item = (usize, usize, Bytes, KeyResult)> {
         self.keys.into_iter().map(|key| {
-            let not_found = || RowResult { status: Status::NotFound.into(), ..RowResult::default() };
+            let not_found = || RowResult::of(Status::NotFound);
             let result = key.error.map_or_else(|| Ok(key.found.unwrap_or_else(not_found)), Err);
             (key.entry, key.identifier, key.record, result)
         })
@@ -631,6 +636,10 @@ struct RoutedKey {
     /// Its index in the batch.
     index: usize,
     epoch: Epoch,
+}
+
+fn by_shard(keys: &[RoutedKey]) -> impl Iterator<Item = &[RoutedKey]> {
+    keys.chunk_by(|one, other| one.shard == other.shard)
 }
 
 /// Finds features of a group, or all that are not hidden if none is named.

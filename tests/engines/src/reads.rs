@@ -5,7 +5,7 @@ use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
 use granary_online_store::ShardStore;
-use granary_proto::internal::row_result::Status;
+use granary_proto::internal::RowStatus as Status;
 use granary_store::{Error, Pairs, Tree};
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64_with_seed;

@@ -4,7 +4,7 @@ use granary_node::Settings;
 use granary_online_store::{Pressure, decode_segment};
 use granary_proto::internal::change_log_client::ChangeLogClient;
 use granary_proto::internal::write_outcome::Status;
-use granary_proto::internal::{AcknowledgeRequest, Write, acknowledge_response, row_result};
+use granary_proto::internal::{AcknowledgeRequest, RowStatus, Write, acknowledge_response};
 
 use crate::cluster::{Clients, Cluster, SHARD, eventually, put, steady};
 
@@ -54,7 +54,7 @@ async fn full_change_log_refuses_only_offline_writes_and_recovers_on_its_own() {
     let online = Write { offline: false, ..put(9_000, "online", 5) };
     assert_eq!(clients.write(&[online]).await[0].0, Status::Applied);
     let row = cluster.linearizable("online").await;
-    assert_eq!((row.status(), row.event_seconds), (row_result::Status::Found, 5));
+    assert_eq!((row.status(), row.event_seconds), (RowStatus::Found, 5));
     eventually("the metrics show it", async || {
         cluster.metric(leader, "granary_node_change_log_pressure_level") == Some(3.0)
     })

@@ -2,7 +2,7 @@
 
 use granary_proto::internal::shard_client::ShardClient;
 use granary_proto::internal::write_outcome::Status;
-use granary_proto::internal::{ShardWriteRequest, Write, row_result, shard_write_response};
+use granary_proto::internal::{RowStatus, ShardWriteRequest, Write, shard_write_response};
 use tonic::Code;
 
 use crate::cluster::{Cluster, SHARD, eventually, put, steady};
@@ -18,7 +18,7 @@ async fn a_leader_without_memory_refuses_writes_until_it_has_some_again() {
     let refused = ShardClient::new(cluster.client(leader).channel).write(request).await.expect_err("no memory");
     assert_eq!(refused.code(), Code::ResourceExhausted, "{refused}");
     let row = cluster.linearizable("a").await;
-    assert_eq!((row.status(), row.event_seconds), (row_result::Status::Found, 1), "reads continue");
+    assert_eq!((row.status(), row.event_seconds), (RowStatus::Found, 1), "reads continue");
     assert_eq!(cluster.metric(leader, "granary_node_refused_writes_total"), Some(1.0));
     // The budget of the change log follows the memory at intervals.
     let change_log_is_full = || {

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use granary_proto::internal::shard_client::ShardClient;
 use granary_proto::internal::shard_read_response::Result as PartResult;
-use granary_proto::internal::{ReadLevel, ReadShardsRequest, ShardReadRequest, row_result};
+use granary_proto::internal::{ReadLevel, ReadShardsRequest, RowStatus, ShardReadRequest};
 use parking_lot::Mutex;
 use tokio::time::Instant;
 use tonic::Code;
@@ -76,7 +76,7 @@ impl Register {
             ..read("register", level)
         };
         let row = client.read(request).await.ok()??.rows.pop()?;
-        assert!(matches!(row.status(), row_result::Status::Found | row_result::Status::NotFound), "{row:?}");
+        assert!(matches!(row.status(), RowStatus::Found | RowStatus::NotFound), "{row:?}");
         assert!(row.event_seconds >= floor, "{level:?} read returned {} after {floor}", row.event_seconds);
         assert!(row.event_seconds <= self.issued.load(Ordering::SeqCst));
         if level == ReadLevel::Linearizable {

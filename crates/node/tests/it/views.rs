@@ -10,7 +10,7 @@ use granary_proto::internal::meta_command::Command;
 use granary_proto::internal::view_command::Change;
 use granary_proto::internal::view_request::Call;
 use granary_proto::internal::{
-    CreateGroup, Define, ListCells, MetaCommand, ProposeRequest, ReadLevel, RowResult, ViewCommand, Write, row_result,
+    CreateGroup, Define, ListCells, MetaCommand, ProposeRequest, ReadLevel, RowResult, RowStatus, ViewCommand, Write,
 };
 use granary_proto::v1;
 use granary_row::columns::{Column, Validity, Values};
@@ -41,13 +41,13 @@ async fn a_view_that_a_node_cannot_plan_refuses_reads_while_puts_and_other_views
     views.define().await;
     for (id, sql) in [(BROKEN_VIEW, UNKNOWN_SQL), (VIEW, KNOWN_SQL)] {
         views.repair(id, sql, &Table::default(), MIDNIGHT).await;
-        assert_eq!(views.read(id).await.status(), row_result::Status::NotFound, "the view is ready and empty");
+        assert_eq!(views.read(id).await.status(), RowStatus::NotFound, "the view is ready and empty");
     }
     let layout = Layout::of(&count_by(KNOWN_SQL));
     for seconds in [1, 2] {
         views.put(seconds).await;
         views.client().wait_for_delivery(vec![SHARD]).await.expect("the broken view holds nothing back");
-        assert_eq!(views.read(BROKEN_VIEW).await.status(), row_result::Status::ViewNotReady);
+        assert_eq!(views.read(BROKEN_VIEW).await.status(), RowStatus::ViewNotReady);
         let cell = views.read(VIEW).await.row;
         assert_eq!(Cell::decode(&layout, &cell).expect("a cell").newest(), Some(i64::from(seconds) * SECOND));
     }

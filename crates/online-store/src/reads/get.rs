@@ -6,13 +6,13 @@ use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use granary_proto::convert::patch_to_wire;
-use granary_proto::internal::{HardDelete, RecordKey, RowResult, row_result::Status};
+use granary_proto::internal::{HardDelete, RecordKey, RowDetails, RowResult, RowStatus as Status};
 use granary_types::{Epoch, FeatureGroupId, FeatureOrdinal, Slot};
 
 use crate::inner::Inner;
 use crate::state_machine::views::OpenViews;
+use crate::storage::LOOKUP_BATCH_KEYS;
 use crate::storage::cell::{self, Patches, StoredCell};
-use crate::storage::rows::LOOKUP_BATCH_KEYS;
 use crate::{Error, ShardStore};
 
 /// The key of a record to read, with the features to return (ascending; empty means all).
@@ -22,8 +22,8 @@ impl ShardStore {
     /// Reads one record: its row with the features of `projection` (ascending; empty means all), event time and stamp.
     ///
     /// Returns `NOT_FOUND` for a record that was never put or is deleted; the caller checks whether a record has
-    /// expired. `WRONG_SHARD` unless the shard owns the slot at exactly the key's epoch. `CORRUPT` when the stored cell
-    /// fails its checksum; then the store has failed and returns only this status from now on (ST-1).
+    /// expired. `WRONG_SHARD` unless the shard owns the slot at exactly the key's epoch. `CORRUPT` when the cell
+    /// from disk fails its checksum; then the store has failed and returns only this status from now on (ST-1).
     pub fn read(&self, key: &RecordKey, projection: &[FeatureOrdinal]) -> RowResult {
         let mut results = Vec::with_capacity(1);
         self.read_all(&[(key, projection)], usize::MAX, &mut results);
@@ -65,7 +65,7 @@ impl ShardStore {
             };
             if let Some(last) = results[before..].iter().position(fills) {
                 results.truncate(before + last + 1);
-                return results.resize(end, status(Status::Deferred));
+                return results.resize(end, RowResult::of(Status::Deferred));
             }
             if results.len() < before + wanted.len() {
                 return;
@@ -83,33 +83,38 @@ impl Inner {
     /// Appends results, in order, until `tree_reads_left` is used up.
     fn read(&self, wanted: &[RequestedKey<'_>], tree_reads_left: &mut usize, results: &mut Vec<RowResult>) {
         let slots = Arc::clone(&self.slots.read());
-        let key_of = |(key, _): &RequestedKey<'_>| {
-            let slot = u16::try_from(key.slot).ok().map(Slot);
+        // The keys of all cells share one buffer.
+        let mut buffer = Vec::with_capacity(wanted.iter().map(|(key, _)| cell::PREFIX_LEN + key.record.len()).sum());
+        let add_key = |(key, _): &RequestedKey<'_>| {
+            let (slot, start) = (u16::try_from(key.slot).ok().map(Slot), buffer.len());
             match slot.and_then(|slot| Some((slot, slots.epoch_of(slot)?))) {
                 Some((slot, Epoch(epoch))) if epoch == key.epoch => {
-                    Ok(cell::key(slot, FeatureGroupId(key.feature_group), &key.record))
+                    cell::put_key(&mut buffer, slot, FeatureGroupId(key.feature_group), &key.record);
+                    Ok(start..buffer.len())
                 }
                 other => Err(other.map_or(0, |(_, Epoch(epoch))| epoch)),
             }
         };
+        let keys: Vec<_> = wanted.iter().map(add_key).collect();
         let views = || wanted.iter().any(|(key, _)| key.is_view).then(|| Arc::clone(&self.views.read()));
         let views_before = views();
-        let keys: Vec<_> = wanted.iter().map(key_of).collect();
-        let owned: Vec<_> = keys.iter().flatten().collect();
+        let mut owned = Vec::with_capacity(keys.len());
+        owned.extend(keys.iter().flatten().map(|key| &buffer[key.clone()]));
         let cells = if self.has_failed() { Vec::new() } else { self.rows.look_up_all(&owned, tree_reads_left) };
         let (mut cells, views) = (cells.into_iter(), [views_before, views()]);
-        for (key, (record, projection)) in keys.iter().zip(wanted) {
-            results.push(match key {
-                _ if self.has_failed() => status(Status::Corrupt),
-                Err(epoch) => RowResult { epoch: *epoch, ..status(Status::WrongShard) },
+        for (key, (record, projection)) in keys.into_iter().zip(wanted) {
+            results.push(match key.map(|key| &buffer[key]) {
+                _ if self.has_failed() => RowResult::of(Status::Corrupt),
+                Err(epoch) => RowResult::of(Status::WrongShard).with(RowDetails { epoch, ..RowDetails::default() }),
                 Ok(key) => match cells.next() {
                     Some(cell) if record.is_view => match complete_from(&views, record.feature_group) {
                         Some(complete_from) => RowResult { complete_from, ..self.result(key, cell, &[]) },
-                        None => status(Status::ViewNotReady),
+                        None => RowResult::of(Status::ViewNotReady),
                     },
                     Some(Ok(None)) => {
                         let forgotten_until = self.forgotten_until.read().get(&record.feature_group).copied();
-                        RowResult { forgotten_until: forgotten_until.unwrap_or(0), ..status(Status::NotFound) }
+                        let forgotten_until = forgotten_until.unwrap_or(0);
+                        RowResult::of(Status::NotFound).with(RowDetails { forgotten_until, ..RowDetails::default() })
                     }
                     Some(cell) => self.result(key, cell, projection),
                     None => return,
@@ -119,11 +124,13 @@ impl Inner {
     }
 
     fn result(&self, key: &[u8], cell: Result<Option<Bytes>, Error>, projection: &[FeatureOrdinal]) -> RowResult {
-        let result =
-            cell.and_then(|cell| cell.map_or(Ok(status(Status::NotFound)), |cell| row_result(key, &cell, projection)));
+        let result = cell.and_then(|cell| match cell {
+            Some(cell) => Ok(result_of(key, StoredCell::decode_verified(key, cell)?, projection)),
+            None => Ok(RowResult::of(Status::NotFound)),
+        });
         result.unwrap_or_else(|error| {
             self.fail(error);
-            status(Status::Corrupt)
+            RowResult::of(Status::Corrupt)
         })
     }
 }
@@ -135,38 +142,21 @@ fn complete_from(views: &[Option<Arc<OpenViews>>; 2], view: u32) -> Option<i64> 
     Some(before?.state.complete_from.max(after?.state.complete_from))
 }
 
-/// The result of reading a stored cell.
-fn row_result(key: &[u8], stored: &Bytes, projection: &[FeatureOrdinal]) -> Result<RowResult, Error> {
-    Ok(result_of(key, StoredCell::decode(key, stored)?, projection))
-}
-
 /// The result of reading a cell.
 pub(super) fn result_of(key: &[u8], stored: StoredCell, projection: &[FeatureOrdinal]) -> RowResult {
-    let hard_deletes = stored.hard_deletes().map(|delete| HardDelete {
-        event_seconds: delete.event_time.seconds(),
-        event_nanos: delete.event_time.subsec_nanos(),
-        stamp: delete.stamp.0,
-    });
-    let hard_deletes = hard_deletes.collect();
-    let StoredCell { cell, patches, is_expired, is_reverted, origin, .. } = stored;
-    let version = cell.latest.as_ref().map(|latest| latest.version);
+    let version = stored.cell.latest.as_ref().map(|latest| latest.version);
     let mut result = RowResult {
         event_seconds: version.map_or(0, |version| version.event_time.seconds()),
         event_nanos: version.map_or(0, |version| version.event_time.subsec_nanos()),
         stamp: version.map_or(0, |version| version.stamp.0),
-        expired: is_expired,
-        origin: origin.map(|origin| origin.0),
-        reset: cell.reset.map_or(0, |reset| reset.0),
-        reverted: is_reverted,
-        hard_deletes,
-        ..status(Status::NotFound)
+        origin: stored.origin.map(|origin| origin.0),
+        details: details_of(&stored),
+        ..RowResult::of(Status::NotFound)
     };
-    let mut row = cell.latest.and_then(|latest| latest.value);
-    if let Some(Patches { list, row: patched, changed_at }) = patches {
-        (result.patches, result.patched_at) = (list.iter().map(patch_to_wire).collect(), changed_at.0);
-        (result.has_put, result.expired) = (row.is_some(), patched.is_none());
-        row = patched;
-    }
+    let row = match stored.patches {
+        Some(patches) => patches.row,
+        None => stored.cell.latest.and_then(|latest| latest.value),
+    };
     let Some(row) = row else { return result };
     result.row = if projection.is_empty() {
         row
@@ -176,14 +166,35 @@ pub(super) fn result_of(key: &[u8], stored: StoredCell, projection: &[FeatureOrd
             Err(error) => {
                 // The cell is intact, so every replica has this row, and stopping them all would not help.
                 tracing::error!(%error, ?key, "stored row cannot be projected");
-                return status(Status::Corrupt);
+                return RowResult::of(Status::Corrupt);
             }
         }
     };
-    result.set_status(Status::Found);
+    result.status = Status::Found.into();
     result
 }
 
-fn status(status: Status) -> RowResult {
-    RowResult { status: status.into(), ..RowResult::default() }
+/// `None` for a record that has had only puts and soft deletes.
+fn details_of(stored: &StoredCell) -> Option<Box<RowDetails>> {
+    // A hard delete or a revert leaves a reset.
+    if stored.patches.is_none() && stored.cell.reset.is_none() && !stored.is_expired {
+        return None;
+    }
+    let hard_deletes = stored.hard_deletes().map(|delete| HardDelete {
+        event_seconds: delete.event_time.seconds(),
+        event_nanos: delete.event_time.subsec_nanos(),
+        stamp: delete.stamp.0,
+    });
+    let mut details = RowDetails {
+        expired: stored.is_expired,
+        reset: stored.cell.reset.map_or(0, |reset| reset.0),
+        reverted: stored.is_reverted,
+        hard_deletes: hard_deletes.collect(),
+        ..RowDetails::default()
+    };
+    if let Some(Patches { list, row, changed_at }) = &stored.patches {
+        (details.patches, details.patched_at) = (list.iter().map(patch_to_wire).collect(), changed_at.0);
+        (details.has_put, details.expired) = (stored.cell.live().is_some(), row.is_none());
+    }
+    Some(Box::new(details))
 }

@@ -10,7 +10,7 @@ use std::sync::atomic::Ordering;
 use bytes::Bytes;
 use granary_proto::internal::shard_list_response::Result as Listed;
 use granary_proto::internal::{
-    ListedRecord, RecordPosition, ShardListRequest, ShardListed, WrongSlot, row_result::Status,
+    ListedRecord, RecordPosition, RowStatus as Status, ShardListRequest, ShardListed, WrongSlot,
 };
 use granary_types::{Epoch, FeatureGroupId, FeatureOrdinal, Slot};
 

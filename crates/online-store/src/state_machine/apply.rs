@@ -13,8 +13,9 @@ use crate::Error;
 use crate::state_machine::apply_views::ApplyViews;
 use crate::state_machine::control::Control;
 use crate::state_machine::dedup::DedupWindow;
+use crate::storage::LOOKUP_BATCH_KEYS;
 use crate::storage::cell::{self, StoredCell};
-use crate::storage::rows::{LOOKUP_BATCH_KEYS, Rows};
+use crate::storage::rows::Rows;
 
 /// The state that one entry is applied to.
 #[derive(Debug)]

@@ -60,10 +60,15 @@ const HAS_DELETE_TIME: u8 = 128;
 /// The key of a record's cell.
 pub(crate) fn key(slot: Slot, group: FeatureGroupId, record: &[u8]) -> Bytes {
     let mut key = Vec::with_capacity(PREFIX_LEN + record.len());
-    key.put_u16(slot.0);
-    key.put_u32(group.0);
-    key.put_slice(record);
+    put_key(&mut key, slot, group, record);
     key.into()
+}
+
+/// Appends the [`key`].
+pub(crate) fn put_key(out: &mut Vec<u8>, slot: Slot, group: FeatureGroupId, record: &[u8]) {
+    out.extend_from_slice(&slot.0.to_be_bytes());
+    out.extend_from_slice(&group.0.to_be_bytes());
+    out.extend_from_slice(record);
 }
 
 /// The key of an entity's cell in a view.
@@ -396,10 +401,18 @@ impl StoredCell {
     /// `Corrupt` for a wrong checksum, the cell of another key, or an unknown format.
     pub(crate) fn decode(key: &[u8], stored: &Bytes) -> Result<Self, Error> {
         verify(key, stored)?;
-        Self::decode_body(stored.slice(DIGEST_LEN..)).ok_or_else(|| Error::corrupt("cell is of an unknown format", key))
+        Self::decode_verified(key, stored.clone())
     }
 
+    /// As [`Self::decode`], for a cell that this process has encoded, or has verified when it came from disk.
+    #[inline]
+    pub(crate) fn decode_verified(key: &[u8], stored: Bytes) -> Result<Self, Error> {
+        Self::decode_body(stored).ok_or_else(|| Error::corrupt("cell is of an unknown format", key))
+    }
+
+    #[inline]
     fn decode_body(mut body: Bytes) -> Option<Self> {
+        body.try_get_u128().ok()?;
         let format = body.try_get_u8().ok()?;
         let flags = body.try_get_u8().ok()?;
         let layout = Some(format % FORGOTTEN_DELETE).filter(|layout| (PLAIN..=PATCHED_AND_FREED).contains(layout))?;

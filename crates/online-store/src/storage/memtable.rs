@@ -40,7 +40,7 @@ impl Cells {
     }
 
     /// Looks up the keys that have no cell in `found` yet.
-    fn get_all<'a>(&'a self, keys: &[&Bytes], found: &mut [Option<&'a Bytes>]) {
+    fn get_all<'a>(&'a self, keys: &[&[u8]], found: &mut [Option<&'a Bytes>]) {
         if self.slots.is_empty() {
             return;
         }
@@ -121,7 +121,10 @@ impl Memtable {
     }
 
     /// Like [`Self::get`], for several keys.
-    pub(crate) fn get_all(&self, keys: &[&Bytes]) -> Vec<Option<Bytes>> {
+    pub(crate) fn get_all(&self, keys: &[&[u8]]) -> Vec<Option<Bytes>> {
+        if self.active.is_empty() && self.immutable.is_empty() {
+            return vec![None; keys.len()];
+        }
         let mut found = vec![None; keys.len()];
         for cells in [&self.active].into_iter().chain(self.immutable.iter().rev().map(|immutable| &immutable.cells)) {
             cells.get_all(keys, &mut found);

@@ -25,7 +25,10 @@ use bytes::Bytes;
 use parking_lot::RwLock;
 use xxhash_rust::xxh3::xxh3_64;
 
-const SHARDS: usize = 64;
+use crate::storage::LOOKUP_BATCH_KEYS;
+
+/// A set of shards is one bit for each in a `u64`.
+const SHARDS: usize = u64::BITS as usize;
 /// As in the memtable, plus the entry's slot of the clock.
 const ENTRY_OVERHEAD: usize = 200;
 
@@ -75,23 +78,28 @@ impl RowCache {
     ///
     /// Finding an entry takes four dependent memory accesses. In loops that do little else, the processor waits for
     /// those of several keys at a time. Taking a lock in between would prevent that, so all locks are taken first.
-    pub(crate) fn get_all(&self, keys: &[&Bytes], cells: &mut [Option<Bytes>]) {
-        let missing = keys.iter().copied().zip(cells).filter(|(_, cell)| cell.is_none());
-        let (keys, cells): (Vec<&Bytes>, Vec<&mut Option<Bytes>>) = missing.unzip();
-        // Each lock is taken once and in a fixed order: otherwise two readers and two writers could deadlock.
-        let shard_of: Vec<_> = keys.iter().map(|key| Self::shard_index(key)).collect();
-        let mut wanted = shard_of.clone();
-        wanted.sort_unstable();
-        wanted.dedup();
-        let held: Vec<_> = wanted.iter().map(|position| self.shards[*position].read()).collect();
-        let shards: Vec<_> =
-            shard_of.iter().map(|position| &held[wanted.partition_point(|other| other < position)]).collect();
-        let positions: Vec<_> = shards.iter().zip(&keys).map(|(shard, key)| shard.positions.get(*key)).collect();
-        let entries = shards.iter().zip(positions).map(|(shard, position)| shard.slots[*position?].as_ref());
-        let entries: Vec<_> = entries.collect();
-        black_box(entries.iter().flatten().filter(|entry| entry.cell.is_unique()).count());
-        for (cell, entry) in cells.into_iter().zip(entries) {
-            *cell = entry.map(Entry::read);
+    pub(crate) fn get_all(&self, keys: &[&[u8]], cells: &mut [Option<Bytes>]) {
+        for (keys, cells) in keys.chunks(LOOKUP_BATCH_KEYS).zip(cells.chunks_mut(LOOKUP_BATCH_KEYS)) {
+            let (mut shard_of, mut wanted) = ([None; LOOKUP_BATCH_KEYS], 0_u64);
+            for ((shard, key), _) in shard_of.iter_mut().zip(keys).zip(&*cells).filter(|(_, cell)| cell.is_none()) {
+                wanted |= 1 << *shard.insert(Self::shard_index(key) as u8);
+            }
+            // Each lock is taken once and in a fixed order: otherwise two readers and two writers could deadlock.
+            let (mut held, mut left) = (Vec::with_capacity(wanted.count_ones() as usize), wanted);
+            while left != 0 {
+                held.push(self.shards[left.trailing_zeros() as usize].read());
+                left &= left - 1;
+            }
+            let mut entries = [None; LOOKUP_BATCH_KEYS];
+            for ((entry, key), shard) in entries.iter_mut().zip(keys).zip(shard_of) {
+                let Some(shard) = shard else { continue };
+                let shard = &held[(wanted & ((1 << shard) - 1)).count_ones() as usize];
+                *entry = shard.positions.get(*key).and_then(|position| shard.slots[*position].as_ref());
+            }
+            black_box(entries[..keys.len()].iter().flatten().filter(|entry| entry.cell.is_unique()).count());
+            for (cell, entry) in cells.iter_mut().zip(entries).filter(|(cell, _)| cell.is_none()) {
+                *cell = entry.map(Entry::read);
+            }
         }
     }
 
@@ -283,7 +291,7 @@ mod tests {
         }
         let mut cells = vec![None; keys.len()];
         cells[8] = Some(bytes("newer"));
-        cache.get_all(&keys.iter().collect::<Vec<_>>(), &mut cells);
+        cache.get_all(&keys.iter().map(|key| &key[..]).collect::<Vec<_>>(), &mut cells);
         for (position, (key, cell)) in keys.iter().zip(cells).enumerate() {
             assert_eq!(cell, if position == 8 { Some(bytes("newer")) } else { cache.get(key) }, "{position}");
         }

@@ -1,7 +1,8 @@
 //! The rows of a replica: a memtable and a row cache in front of the engine's tree and the SSTables.
 //!
 //! A cell is looked up in the memtable, in the row cache, and then in the tree, unless the tree is not verified or its
-//! Bloom filter excludes the key. The SSTables have all other cells.
+//! Bloom filter excludes the key. The SSTables have all other cells. A cell from disk is verified before it is returned
+//! or cached, so readers need not verify any.
 
 use std::cmp::Ordering as Order;
 use std::collections::btree_map;
@@ -26,9 +27,6 @@ use crate::storage::sstable::directory::Directory;
 use crate::storage::sstable::reader::LastBlock;
 use crate::storage::sstable::set::{MergedScan, SstableSet};
 
-/// How many keys are looked up together: enough for the processor to wait for many cache misses at a time, and few
-/// enough that their cells stay in its cache and that writers wait for the memtable only for microseconds.
-pub(crate) const LOOKUP_BATCH_KEYS: usize = 32;
 /// The most cells that a scan takes from the memtable at a time, which bounds its memory.
 const MEMORY_CELLS: usize = 1_024;
 /// The size of the processor's cache lines.
@@ -76,11 +74,7 @@ impl Rows {
 
     /// Returns the newest cell of each key, without waiting for the checkpointer. Subtracts the lookups on disk
     /// from `tree_reads_left`, and ends before a key that would need another one. Ends after the first error.
-    pub(crate) fn look_up_all(
-        &self,
-        keys: &[&Bytes],
-        tree_reads_left: &mut usize,
-    ) -> Vec<Result<Option<Bytes>, Error>> {
+    pub(crate) fn look_up_all(&self, keys: &[&[u8]], tree_reads_left: &mut usize) -> Vec<Result<Option<Bytes>, Error>> {
         let cells = self.in_memory(keys);
         let mut found = Vec::with_capacity(keys.len());
         for (cell, key) in cells.into_iter().zip(keys) {
@@ -173,14 +167,14 @@ impl Rows {
 
     /// Loads cells that are read next into the processor's cache, if they are in memory. Only for speed.
     pub(crate) fn prefetch(&self, keys: &[Bytes]) {
-        drop(self.in_memory(&keys.iter().collect::<Vec<_>>()));
+        drop(self.in_memory(&keys.iter().map(|key| &key[..]).collect::<Vec<_>>()));
     }
 
     /// The newest cells that are in the memtable or the row cache.
     ///
     /// Finding a cell takes about five dependent memory accesses. In loops that do little else, the processor waits for
     /// those of several keys at a time.
-    fn in_memory(&self, keys: &[&Bytes]) -> Vec<Option<Bytes>> {
+    fn in_memory(&self, keys: &[&[u8]]) -> Vec<Option<Bytes>> {
         let mut cells = self.memory.read().get_all(keys);
         self.cache.get_all(keys, &mut cells);
         prefetch(cells.iter().flatten());
@@ -189,6 +183,10 @@ impl Rows {
 
     /// The cell of a key that was not in the memtable. The cell may be newer than that lookup.
     fn stored(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
+        self.on_disk(key)?.map(|cell| cell::verify(key, &cell).map(|()| cell)).transpose()
+    }
+
+    fn on_disk(&self, key: &[u8]) -> Result<Option<Bytes>, Error> {
         if let Some(engine) = self.engine.read().as_ref().filter(|engine| engine.is_verified()) {
             // Taken before the filter is asked, so that the filter knows all of their cells that belong in the engine.
             let sstables = self.sstables();
@@ -196,8 +194,7 @@ impl Rows {
                 return if sstables.hash.loaded_bytes == 0 { Ok(None) } else { sstables.get_loaded(key) };
             }
             if let Some(cell) = engine.get(key)? {
-                // Here, because some callers decide by the stamp of a cell without decoding the cell.
-                return cell::verify(key, &cell).map(|()| Some(cell));
+                return Ok(Some(cell));
             }
         }
         self.sstables().get(key)

@@ -13,9 +13,9 @@ use granary_encryption::Cipher;
 use granary_online_store::{CheckpointerThread, DedupWindow, Progress, Settings, ShardStore};
 use granary_proto::internal::write_outcome::Status;
 use granary_proto::internal::{
-    EraseRecords, FreeDeletedGroups, OnlineRevert, OpenSlots, RecordKey, RowResult, SealSegment, ShardCommand,
-    ShardReply, StreamId, TrimChangeLog, WriteBatchV12 as WriteBatch, WriteKind, WriteOutcome, WriteV12 as Write,
-    row_result, shard_command::Command,
+    EraseRecords, FreeDeletedGroups, OnlineRevert, OpenSlots, RecordKey, RowResult, RowStatus, SealSegment,
+    ShardCommand, ShardReply, StreamId, TrimChangeLog, WriteBatchV12 as WriteBatch, WriteKind, WriteOutcome,
+    WriteV12 as Write, shard_command::Command,
 };
 use granary_types::{
     EventTime, FeatureOrdinal, FeatureValue, Record, RecordIdentifier, SchemaVersion, Ttl, TtlUnit, Value,
@@ -337,10 +337,10 @@ impl Oracle {
             let found = read(store, &record);
             match self.expected(record.as_bytes()) {
                 Some((stamp, write)) => {
-                    assert_eq!(found.status(), row_result::Status::Found, "{record}");
+                    assert_eq!(found.status(), RowStatus::Found, "{record}");
                     assert_eq!((found.stamp, found.event_seconds, found.row), (stamp, write.event_seconds, write.row));
                 }
-                None => assert_eq!(found.status(), row_result::Status::NotFound, "{record}"),
+                None => assert_eq!(found.status(), RowStatus::NotFound, "{record}"),
             }
         }
     }

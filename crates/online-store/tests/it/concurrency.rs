@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use granary_online_store::{Error, Settings, ShardStore};
-use granary_proto::internal::{WriteV12 as Write, row_result};
+use granary_proto::internal::{RowStatus, WriteV12 as Write};
 use parking_lot::Mutex;
 
 use crate::commands::{
@@ -138,7 +138,7 @@ fn reads_during_a_restore_return_no_partial_state() {
             while !done.load(Ordering::Relaxed) {
                 turn += 1;
                 let status = read(reading, &format!("record {}", turn % 40)).status();
-                assert!(matches!(status, row_result::Status::Found | row_result::Status::WrongShard), "{status:?}");
+                assert!(matches!(status, RowStatus::Found | RowStatus::WrongShard), "{status:?}");
             }
         });
         for index in 60..160 {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use granary_online_store::Settings;
-use granary_proto::internal::row_result::Status;
+use granary_proto::internal::RowStatus as Status;
 use granary_proto::internal::shard_command::Command;
 use granary_proto::internal::{LoadPiece, LoadedRow, WriteV12 as Write};
 

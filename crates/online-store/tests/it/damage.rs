@@ -4,7 +4,7 @@ use std::fs;
 use std::sync::Arc;
 
 use granary_online_store::Error;
-use granary_proto::internal::row_result::Status;
+use granary_proto::internal::RowStatus as Status;
 use granary_proto::internal::{WriteKind, WriteV12 as Write};
 use granary_types::ErrorKind;
 

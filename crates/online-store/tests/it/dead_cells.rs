@@ -50,7 +50,7 @@ fn piece(now: u64, record: &'static str, began: u64, event_seconds: i64, ttl: Op
 fn forget(store: &ShardStore, record: &str) -> Command {
     let (found, key) =
         (read(store, record), [&SLOT.to_be_bytes()[2..], &1_u32.to_be_bytes(), record.as_bytes()].concat());
-    let cells = vec![DeadCell { key: key.into(), changed_at: found.stamp.max(found.reset) }];
+    let cells = vec![DeadCell { key: key.into(), changed_at: found.stamp.max(found.details().reset) }];
     Command::ForgetDeadCells(ForgetDeadCells { stamp: 0, cells })
 }
 
@@ -181,14 +181,14 @@ fn a_revert_drops_a_hard_delete_and_keeps_the_online_only_write_after_it() {
             };
             run(&store, write(21, "a", WriteKind::HardDelete, 15, None));
             let old = online_only(Write { row: put_row(0, 5, &[(0, "x")], None).row, ..delete(1, "a", 5, kind) });
-            let dropped_delete_stamp = old.hard_deletes.first().map_or(0, |delete| delete.stamp);
+            let dropped_delete_stamp = old.details().hard_deletes.first().map_or(0, |delete| delete.stamp);
             let revert =
                 OnlineRevert { dropped_delete_stamp, delete_seconds: 8, delete_stamp, ..OnlineRevert::default() };
             let new = online_only(Write { revert: Some(revert), ..delete(2, "a", 15, WriteKind::HardDelete) });
             assert_eq!((&new.row, new.origin.unwrap_or_default()), (&old.row, old.stamp));
             assert_eq!(
-                new.hard_deletes.last().map_or(0, |delete| delete.stamp),
-                if kind == WriteKind::HardDelete { old.reset } else { delete_stamp }
+                new.details().hard_deletes.last().map_or(0, |delete| delete.stamp),
+                if kind == WriteKind::HardDelete { old.details().reset } else { delete_stamp }
             );
             for time in [newest - 1, newest + 1] {
                 let merge =

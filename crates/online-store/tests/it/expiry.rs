@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use granary_online_store::{ExpiredRecord, ShardStore, SweepPlan, SweepSettings, decode_segment};
-use granary_proto::internal::row_result::Status as Found;
+use granary_proto::internal::RowStatus as Found;
 use granary_proto::internal::write_outcome::Status;
 use granary_proto::internal::{WriteKind, WriteV12 as Write};
 use granary_types::{EventTime, FeatureGroupId, Slot, WriteStamp};
@@ -102,10 +102,10 @@ fn expired_record_loses_its_row_and_still_outranks_older_events() {
     let older = vec![put(6, "r", 9), delete(7, "r", 9, WriteKind::HardDelete)];
     assert_eq!(statuses(&apply(&store, 5, &batch(400_000, older))), [Status::Superseded, Status::StaleHardDelete]);
     let expired = read(&store, "r");
-    assert_eq!((expired.expired, expired.event_seconds, expired.origin), (true, 10, Some(100_000)));
+    assert_eq!((expired.details().expired, expired.event_seconds, expired.origin), (true, 10, Some(100_000)));
     // An event from before the time of the expiry is not hidden by it.
     assert_eq!(statuses(&apply(&store, 6, &batch(500_000, vec![put(8, "r", 10)]))), [Status::Applied]);
-    assert_eq!((read(&store, "r").status(), read(&store, "r").expired), (Found::Found, false));
+    assert_eq!((read(&store, "r").status(), read(&store, "r").details().expired), (Found::Found, false));
 }
 
 #[test]

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use granary_online_store::{Error, Pressure, Progress, RequestedKey, Settings};
 use granary_proto::internal::WriteKind::{HardDelete, SoftDelete};
 use granary_proto::internal::write_outcome::Status;
-use granary_proto::internal::{RecordKey, ShardCommand, WriteV12 as Write, row_result};
+use granary_proto::internal::{RecordKey, RowStatus, ShardCommand, WriteV12 as Write};
 use granary_types::{
     Epoch, EventTime, FeatureOrdinal, FeatureValue, Record, RecordIdentifier, SchemaVersion, Slot, Value,
 };
@@ -61,8 +61,8 @@ fn ownership_is_decided_at_apply() {
     assert_eq!((outcomes[0].epoch, outcomes[1].epoch), (EPOCH, 0));
     assert_eq!(store.owner_epoch(Slot(4000)), Some(Epoch(EPOCH)));
     let stale = store.read(&RecordKey { epoch: 1, ..key("r") }, &[]);
-    assert_eq!((stale.status(), stale.epoch), (row_result::Status::WrongShard, EPOCH));
-    assert_eq!(store.read(&RecordKey { slot: 1 << 20, ..key("r") }, &[]).epoch, 0);
+    assert_eq!((stale.status(), stale.details().epoch), (RowStatus::WrongShard, EPOCH));
+    assert_eq!(store.read(&RecordKey { slot: 1 << 20, ..key("r") }, &[]).details().epoch, 0);
 }
 
 #[test]
@@ -103,7 +103,7 @@ fn deletes_follow_event_time() {
         ]
     );
     assert_eq!(store.change_log().last_sequence, 7, "all but the refused ones");
-    assert_eq!(read(&store, "r").status(), row_result::Status::NotFound);
+    assert_eq!(read(&store, "r").status(), RowStatus::NotFound);
 }
 
 #[test]
@@ -127,7 +127,7 @@ fn full_change_log_refuses_writes_and_recovers_after_a_trim() {
     assert_eq!(seen, [Pressure::Normal, Pressure::Alert, Pressure::Slow, Pressure::Refuse]);
     assert_eq!(next(put(id, "r", 1)), Status::ChangeLogFull, "not remembered as accepted");
     assert_eq!(next(Write { offline: false, ..put(id + 1, "r", 1) }), Status::Applied, "online-only writes continue");
-    assert_eq!(read(&store, "r").status(), row_result::Status::Found);
+    assert_eq!(read(&store, "r").status(), RowStatus::Found);
     let last = store.change_log().last_sequence;
     apply(&store, 9_000, &seal(9_000_000));
     assert_eq!(store.segments_after(0, 1).segments[0].sealed_at, 9_000_000);
@@ -211,7 +211,7 @@ async fn failed_tree_fails_the_store_and_wakes_all_waiters() {
     assert!(matches!(store.failed().await, Error::Engine(_)));
     store.wait_for_capacity().await;
     assert!(store.apply(3, &batch(1, vec![put(2, "r", 1)])).is_err());
-    assert_eq!(read(&store, "r").status(), row_result::Status::Corrupt);
+    assert_eq!(read(&store, "r").status(), RowStatus::Corrupt);
 }
 
 #[test]
@@ -230,7 +230,7 @@ fn read_projects_the_row_and_reports_an_unreadable_one() {
     assert_eq!((whole.row, whole.event_seconds, whole.event_nanos, whole.stamp), (row.clone(), 5, 0, 9_000));
     let projected = store.read(&key("r"), &[FeatureOrdinal(4)]);
     assert_eq!(projected.row, granary_row::project(&row, &[FeatureOrdinal(4)]).expect("a row"));
-    assert_eq!(store.read(&key("no row"), &[FeatureOrdinal(4)]).status(), row_result::Status::Corrupt);
+    assert_eq!(store.read(&key("no row"), &[FeatureOrdinal(4)]).status(), RowStatus::Corrupt);
     assert!(store.failure().is_none(), "every replica has that row");
 }
 
@@ -262,11 +262,11 @@ fn batch_read_equals_single_reads_and_ends_at_the_limit_of_tree_reads() {
     assert_eq!(results.len(), next as usize, "as many as can be had with 50 looks");
     store.read_all(&wanted[results.len()..], usize::MAX, &mut results);
     assert_eq!(results, singly);
-    assert!(singly.iter().all(|result| result.status() != row_result::Status::NotFound));
+    assert!(singly.iter().all(|result| result.status() != RowStatus::NotFound));
 
     let (bytes_of_99, mut results) = (singly[..99].iter().map(|result| result.row.len()).sum(), Vec::new());
     store.read_up_to(&wanted, 50, bytes_of_99, &mut results);
     store.read_up_to(&wanted[results.len()..], usize::MAX, bytes_of_99, &mut results);
     assert_eq!((&results[..99], results.len()), (&singly[..99], 200));
-    assert!(results[99..].iter().all(|result| result.status() == row_result::Status::Deferred));
+    assert!(results[99..].iter().all(|result| result.status() == RowStatus::Deferred));
 }

@@ -154,7 +154,7 @@ impl Reference {
     /// For the oracle, a dead cell that is forgotten is erased.
     fn forget(&mut self, index: u64, record: &str) {
         let (found, key) = (read(&self.store, record), [&[0, SLOT as u8, 0, 0, 0, 1], record.as_bytes()].concat());
-        let cells = vec![DeadCell { key: key.into(), changed_at: found.stamp.max(found.reset) }];
+        let cells = vec![DeadCell { key: key.into(), changed_at: found.stamp.max(found.details().reset) }];
         self.apply(index, encode(Command::ForgetDeadCells(ForgetDeadCells { stamp: 0, cells })));
         if found.row.is_empty() {
             assert_eq!(read(&self.store, record).stamp, 0);

@@ -109,9 +109,9 @@ proptest! {
             let (put_time, patches) = found.events().expect("valid");
             let expiry = PatchedRow { put_time, patches: &patches, row: &found.row }.expires_at();
             if !found.row.is_empty() && expiry.is_some_and(|it| it.seconds() <= now) {
-                let kind = Kind::Expiry(Expiry { changed_at: found.stamp.max(found.patched_at) });
+                let kind = Kind::Expiry(Expiry { changed_at: found.stamp.max(found.details().patched_at) });
                 prop_assert_eq!(run(&store, stamp, self::write(100 + number, now, &[], None, kind)).status(), Status::Applied);
-                prop_assert!(read(&store, "r").expired);
+                prop_assert!(read(&store, "r").details().expired);
             }
             let wanted: Vec<_> = (0..FEATURES).map(|it| expected(&events[..=number], it, now, look_back)).collect();
             prop_assert_eq!(served(&store, now, look_back), wanted, "after event {}", number);
@@ -148,7 +148,7 @@ fn an_update_needs_its_record_and_without_a_time_counts_from_its_write() {
     assert_eq!(run(&store, 40 * SECOND, timeless(7, |named| Kind::Update(Update { named }))).status(), Status::Applied);
     let renewed = read(&store, "r");
     assert_eq!(
-        (renewed.event_seconds, renewed.patches.len()),
+        (renewed.event_seconds, renewed.details().patches.len()),
         (30, 0),
         "SageMaker's update keeps the time of its record"
     );

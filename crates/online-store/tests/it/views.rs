@@ -1,7 +1,7 @@
 //! The control state of feature views.
 
 use bytes::Bytes;
-use granary_proto::internal::row_result::Status;
+use granary_proto::internal::RowStatus as Status;
 use granary_proto::internal::shard_command::Command;
 use granary_proto::internal::view_command::Change;
 use granary_proto::internal::{

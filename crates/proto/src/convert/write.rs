@@ -163,18 +163,6 @@ pub fn patch_from_wire(patch: &wire::StandingPatch) -> Result<Patch, Error> {
     })
 }
 
-impl wire::RowResult {
-    /// The event time of the put whose values the row has, if any, and the patches since.
-    ///
-    /// # Errors
-    /// `Invalid`.
-    pub fn events(&self) -> Result<(Option<EventTime>, Vec<Patch>), Error> {
-        let time = EventTime::from_parts(self.event_seconds, self.event_nanos)?;
-        let patches = self.patches.iter().map(patch_from_wire).collect::<Result<_, _>>()?;
-        Ok(((self.has_put || self.patches.is_empty()).then_some(time), patches))
-    }
-}
-
 fn named_from_wire(named: Option<&wire::NamedFeatures>) -> Result<Option<Box<NamedFeatures>>, Error> {
     let named = named.ok_or_else(|| Error::invalid("a patch or an update must name features"))?;
     let time_type = |index: u32| FeatureType::ALL.get(index as usize).ok_or_else(|| Error::invalid("unknown type"));

@@ -4,6 +4,7 @@
 
 use std::collections::HashMap;
 use std::collections::hash_map::Entry;
+use std::hash::{Hash, Hasher};
 use std::mem::take;
 use std::sync::Arc;
 
@@ -34,6 +35,30 @@ pub(crate) struct KeysToRead {
     /// When the read began, if the votes in other responses may confirm its leaders.
     pub(crate) began: Option<LogicalTime>,
 }
+
+impl KeysToRead {
+    fn by_shard(&self) -> impl Iterator<Item = &[ShardKey]> {
+        self.keys.chunk_by(|one, other| one.shard == other.shard)
+    }
+}
+
+/// Keys are equal if one row answers both.
+struct SameRead<'a>(&'a ShardKey);
+
+impl Hash for SameRead<'_> {
+    fn hash<H: Hasher>(&self, state: &mut H) {
+        state.write_u64(u64::from(self.0.key.feature_group) << 32 | u64::from(self.0.key.reader));
+        state.write(&self.0.key.record);
+    }
+}
+
+impl PartialEq for SameRead<'_> {
+    fn eq(&self, Self(other): &Self) -> bool {
+        (self.0.shard, &self.0.key, &self.0.projection) == (other.shard, &other.key, &other.projection)
+    }
+}
+
+impl Eq for SameRead<'_> {}
 
 /// The row of a key, and the index that its shard had applied.
 #[derive(Debug, Clone)]
@@ -68,29 +93,37 @@ impl MergedReads {
     pub(super) fn of(consistency: &Consistency, reads: &[KeysToRead]) -> Self {
         let (mut merged, count) = (Self::default(), reads.iter().map(|read| read.keys.len()).sum());
         merged.places.0.reserve_exact(count);
-        let mut part_by_shard = HashMap::with_hasher(ahash::RandomState::default());
+        // The shard of each part, in ascending order, and the number of its keys.
+        let mut shards: Vec<(ShardId, usize)> = Vec::new();
+        let by_shard = |read| KeysToRead::by_shard(read).map(move |keys| (keys, read.began));
+        for (keys, _) in reads.iter().flat_map(by_shard) {
+            let shard = keys[0].shard;
+            match shards.binary_search_by_key(&shard, |(shard, _)| *shard) {
+                Ok(known) => shards[known].1 += keys.len(),
+                Err(place) => shards.insert(place, (shard, keys.len())),
+            }
+        }
+        let part =
+            |(shard, keys): &_| ShardReadRequest { keys: Vec::with_capacity(*keys), ..consistency.request(*shard) };
+        (merged.parts, merged.began) =
+            (shards.iter().map(part).collect(), vec![Some(LogicalTime::default()); shards.len()]);
         let mut index_by_key = HashMap::with_capacity_and_hasher(count, ahash::RandomState::default());
         let are_whole = reads.iter().flat_map(|read| &read.keys).all(|key| key.projection.is_none());
-        for KeysToRead { keys, began } in reads {
-            for ShardKey { shard, key, projection } in keys {
-                let part = *part_by_shard.entry(*shard).or_insert_with(|| {
-                    merged.parts.push(consistency.request(*shard));
-                    merged.began.push(*began);
-                    merged.parts.len() - 1
-                });
-                merged.began[part] = merged.began[part].zip(*began).map(|(one, other)| one.max(other));
+        for (keys, began) in reads.iter().flat_map(by_shard) {
+            let part = shards.partition_point(|(shard, _)| *shard < keys[0].shard);
+            merged.began[part] = merged.began[part].zip(began).map(|(one, other)| one.max(other));
+            for key in keys {
+                let ShardKey { key: record, projection, .. } = key;
                 let ordinals = projection.as_ref().map_or(&[][..], |projection| &projection.ordinals);
-                let same_key =
-                    (part, key.feature_group, &key.record, key.epoch, key.look_back_seconds, key.reader, ordinals);
                 let request = &mut merged.parts[part];
-                let place = match index_by_key.entry(same_key) {
+                let place = match index_by_key.entry(SameRead(key)) {
                     Entry::Occupied(known) => {
                         let (index, first): (usize, usize) = *known.get();
                         request.keys[index].repeats += 1;
                         Place::SameAs(first)
                     }
                     Entry::Vacant(new) => {
-                        let index = add_key(request, key, (!are_whole).then_some(ordinals));
+                        let index = add_key(request, record, (!are_whole).then_some(ordinals));
                         new.insert((index, merged.places.0.len()));
                         Place::InPart(part, index)
                     }

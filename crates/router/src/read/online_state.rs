@@ -37,9 +37,10 @@ impl OnlineState {
     fn of(read: &RowResult) -> Result<Self, Error> {
         let event_time = EventTime::from_parts(read.event_seconds, read.event_nanos)?;
         let stamp = WriteStamp(read.origin.unwrap_or(read.stamp));
-        let reset = WriteStamp(read.reset);
+        let details = read.details();
+        let reset = WriteStamp(details.reset);
         let mut deletes = Vec::new();
-        for delete in &read.hard_deletes {
+        for delete in &details.hard_deletes {
             let event_time = EventTime::from_parts(delete.event_seconds, delete.event_nanos)?;
             deletes.push(Version { event_time, stamp: WriteStamp(delete.stamp) });
         }
@@ -48,9 +49,9 @@ impl OnlineState {
             patches: read.events()?.1,
             hard_delete: deletes.pop(),
             earlier_deletes: deletes,
-            newest_delete_stamp: read.hard_deletes.first().map(|delete| WriteStamp(delete.stamp)),
-            reverted_at: read.reverted.then_some(reset),
-            changed_at: WriteStamp(read.stamp.max(read.reset).max(read.patched_at)),
+            newest_delete_stamp: details.hard_deletes.first().map(|delete| WriteStamp(delete.stamp)),
+            reverted_at: details.reverted.then_some(reset),
+            changed_at: WriteStamp(read.stamp.max(details.reset).max(details.patched_at)),
         })
     }
 }

@@ -25,7 +25,7 @@ impl OnlineRecord {
     pub fn named(&self) -> impl Iterator<Item = (&str, ValueRef<'_>)> {
         // A feature that is newer than this router's catalog has no name here yet, and a dropped feature has none any more.
         let name_of = |ordinal| self.group.schema.by_ordinal(ordinal).map(|feature| feature.name.as_str());
-        self.values().filter_map(move |(ordinal, value)| Some((name_of(ordinal)?, value)))
+        self.row().values().filter_map(move |(ordinal, value)| Some((name_of(ordinal)?, value)))
     }
 
     /// The values of the requested features, in order of their ordinals.

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use granary_proto::internal::row_result::Status;
+use granary_proto::internal::RowStatus as Status;
 use granary_proto::internal::{Projection, RowResult};
 use granary_types::{Error, ErrorKind, EventTime, FeatureGroup, FeatureOrdinal, FeatureType, FeatureValue, Scalar};
 use granary_windows::{Cell, CellReader, Layout, ReadError, nanos_of};
@@ -121,7 +121,7 @@ impl<'a> ViewReader<'a> {
     /// The values of an entity as a row, whose event time is the cut-off.
     pub(super) fn row(&mut self, entity: &[u8], found: &RowResult) -> Result<RowResult, Error> {
         let Some(time) = self.read(entity, found)? else {
-            return Ok(RowResult { status: Status::NotFound.into(), ..RowResult::default() });
+            return Ok(RowResult::of(Status::NotFound));
         };
         let values: Vec<_> =
             self.features.iter().filter_map(|it| Some((*it, self.values[usize::from(it.0)].take()?))).collect();

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use granary_proto::internal::RowResult;
-use granary_proto::internal::row_result::Status;
+use granary_proto::internal::RowStatus as Status;
 use granary_row::PatchedRow;
 use granary_types::{Error, EventTime, FeatureGroup, FeatureOrdinal, Patch};
 
@@ -79,16 +79,14 @@ pub(super) fn served_row(
         ReadTime::Now(nanos) => nanos.into(),
         ReadTime::At(at) => check_unchanged_since(found, at).map(|()| at.nanos())?,
     };
-    if found.status() != Status::Found && !found.expired {
+    let is_expired = found.details().expired;
+    if found.status() != Status::Found && !is_expired {
         return Ok(ServedRow::default());
     }
     let (put_time, patches) = found.events()?;
     let values = PatchedRow { put_time, patches: &patches, row: &found.row };
-    let row = if found.expired {
-        None
-    } else {
-        values.served(look_back_seconds, nanos, |it| group.is_key_or_event_time(it))?
-    };
+    let row =
+        if is_expired { None } else { values.served(look_back_seconds, nanos, |it| group.is_key_or_event_time(it))? };
     let event_time = Some(values.event_time());
     let patched = (!patches.is_empty()).then(|| {
         Box::new(PatchedRecord { put_time, patches, row: found.row.clone(), look_back_seconds, read_nanos: nanos })
@@ -97,17 +95,18 @@ pub(super) fn served_row(
 }
 
 fn check_unchanged_since(found: &RowResult, at: EventTime) -> Result<(), Error> {
+    let details = found.details();
     let put = (found.stamp > 0).then_some((found.event_seconds, found.event_nanos));
-    let patches = found.patches.iter().map(|patch| (patch.event_seconds, patch.event_nanos));
-    let deletes = found.hard_deletes.iter().map(|delete| (delete.event_seconds, delete.event_nanos));
+    let patches = details.patches.iter().map(|patch| (patch.event_seconds, patch.event_nanos));
+    let deletes = details.hard_deletes.iter().map(|delete| (delete.event_seconds, delete.event_nanos));
     let newest = patches.chain(deletes).chain(put).max();
-    let is_freed_since = found.expired && i128::from(found.stamp.max(found.patched_at)) > at.nanos();
+    let is_freed_since = details.expired && i128::from(found.stamp.max(details.patched_at)) > at.nanos();
     if is_freed_since || newest > Some((at.seconds(), at.subsec_nanos())) {
         return Err(Error::invalid(format!(
             "the record has changed after {at}, and the online store has only its latest values: use a training set"
         )));
     }
-    if i128::from(found.forgotten_until) > at.nanos() {
+    if i128::from(details.forgotten_until) > at.nanos() {
         return Err(Error::invalid(format!(
             "the record may have ended after {at}, and the online store has forgotten such records: use a training set"
         )));
