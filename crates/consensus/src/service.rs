@@ -13,6 +13,7 @@ use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::convert::cluster_from_wire;
 use granary_proto::internal as wire;
 use granary_proto::internal::consensus_server::{Consensus, ConsensusServer};
+use granary_runtime::with_deferred_wakes;
 use granary_transport::{Services, methods};
 use granary_types::ShardId;
 use openraft::raft::{
@@ -68,7 +69,7 @@ impl ConsensusService {
         let (appending, verifying) = (self.clone(), self.clone());
         let append = move |request| {
             let service = appending.clone();
-            async move { service.append(request).await }
+            with_deferred_wakes(async move { service.append(request).await })
         };
         // Raft's messages name their cluster themselves.
         services.with(self.into_server()).with_method(&methods::APPEND_ENTRIES, None, append).with_method(

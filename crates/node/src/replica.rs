@@ -13,8 +13,8 @@ use std::future::Future;
 use std::io::{self, Read, Write};
 use std::path::PathBuf;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -28,6 +28,7 @@ use granary_runtime::{MemoryPressure, Runtime, TaskKind};
 use granary_types::mutants::{Mutant, is_planted};
 use granary_types::{Error, ErrorKind, FeatureGroupId, FeatureOrdinal, NodeId, ShardId, StreamId};
 use parking_lot::Mutex;
+use prometheus::IntCounter;
 use prost::Message;
 use tokio::sync::{Semaphore, watch};
 use tokio::time::Instant;
@@ -136,6 +137,8 @@ pub struct Replica {
     failing_tables: Mutex<Option<(Instant, Vec<String>)>>,
     /// By feature group: up to which event a compactor has flushed the table for a waiting reader.
     pub(crate) flushed: Mutex<HashMap<u32, u64>>,
+    /// The metric of each consistency level, once a read had that level.
+    pub(crate) keys_read: [OnceLock<IntCounter>; 4],
     /// Whether it has applied, since its start, what its leader had committed by then.
     caught_up: AtomicBool,
     is_stopped: AtomicBool,
@@ -178,6 +181,7 @@ impl Replica {
             dir,
             failing_tables: Mutex::default(),
             flushed: Mutex::default(),
+            keys_read: Default::default(),
             caught_up: AtomicBool::new(false),
             is_stopped: AtomicBool::new(false),
             delivered: watch::Sender::new(0),
@@ -318,8 +322,9 @@ impl Replica {
         self.group.wait_applied(index, self.read_wait).await.map_err(lagging)
     }
 
-    /// Reads keys from the current state; the caller has waited for the index that the read needs. A read of many keys,
-    /// or with more than `tree_reads_max` lookups in the engine, runs on a blocking thread.
+    /// Reads keys from the current state; the caller has waited for the index that the read needs. Only what is in memory
+    /// is read in the caller's task. A read of many keys, or with more than `tree_reads_max` lookups in the engine, ends on a
+    /// blocking thread.
     ///
     /// # Errors
     /// `Unavailable` once the store has failed (ST-1).
@@ -330,20 +335,36 @@ impl Replica {
     ) -> Result<internal::ShardRows, ReplicaError> {
         let mut rows = Vec::with_capacity(request.keys.len());
         if request.keys.len() <= KEYS_INLINE_MAX {
-            self.continue_read(&request, &mut rows, tree_reads_max);
+            self.continue_read(&request, &mut rows, 0);
         }
         if rows.len() < request.keys.len() {
-            let replica = Arc::clone(self);
-            let rest = self.runtime.blocking(move || {
-                replica.continue_read(&request, &mut rows, usize::MAX);
-                rows
-            });
+            let rest = Box::pin(self.runtime.run(Arc::clone(self).read_from_disk(request, rows, tree_reads_max)));
             let failed = |error| ReplicaError::Failed(Error::new(ErrorKind::Internal, format!("read rows: {error}")));
             rows = rest.await.map_err(failed)?;
         }
         self.check_running()?;
         // Taken after the rows were read, so that a later read at this index on another replica returns nothing older.
         Ok(internal::ShardRows { applied_index: self.store.seen_index(), rows, ..internal::ShardRows::default() })
+    }
+
+    async fn read_from_disk(
+        self: Arc<Self>,
+        request: internal::ShardReadRequest,
+        mut rows: Vec<internal::RowResult>,
+        tree_reads_max: usize,
+    ) -> io::Result<Vec<internal::RowResult>> {
+        if request.keys.len() <= KEYS_INLINE_MAX {
+            self.continue_read(&request, &mut rows, tree_reads_max);
+        }
+        if rows.len() == request.keys.len() {
+            return Ok(rows);
+        }
+        let runtime = self.runtime.clone();
+        let rest = move || {
+            self.continue_read(&request, &mut rows, usize::MAX);
+            rows
+        };
+        runtime.blocking(rest).await
     }
 
     /// Reads the keys that `rows` does not have yet, until `tree_reads_max` of them had to be looked up in the engine.

@@ -15,7 +15,6 @@ use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt, TryFutureExt};
 use granary_proto::internal::{Call, CallBatch, Reply, Trailer, transport_server};
 use granary_proto::{MESSAGE_LEN_MAX, decoder};
-use granary_runtime::with_deferred_wakes;
 use http::header::CONTENT_TYPE;
 use http::{HeaderMap, HeaderValue, Request, Uri};
 use http_body_util::{BodyExt, Full};
@@ -82,8 +81,9 @@ impl Services {
     /// Answers the multiplexed calls of a method with `handler`, behind `check` if there is one. Separate calls still go to the
     /// method's service, which must be added too.
     ///
-    /// These calls get no task of their own. So `handler` must only pass the work on and wait: while it computes, all calls of
-    /// its stream wait.
+    /// These calls get no task of their own. So `handler` must not block, or compute for long: all calls of its stream
+    /// wait meanwhile. With [`granary_runtime::with_deferred_wakes`], the replies that a background thread completes in one turn
+    /// share a message.
     #[must_use]
     pub fn with_method<Q, R, F>(
         mut self,
@@ -218,8 +218,7 @@ impl Dispatcher {
             self.inline.push(Box::pin(reply(id, refusal, cancelled, replies)));
         } else if let Some((_, handler)) = self.server.methods.iter().find(|(path, _)| call.path == path) {
             let response = handler(self.cluster.as_ref(), call.message).map_ok(|message| (message, HeaderMap::new()));
-            // The replies that a background thread completes in one turn share a message.
-            self.inline.push(Box::pin(reply(id, with_deferred_wakes(response), cancelled, replies)));
+            self.inline.push(Box::pin(reply(id, response, cancelled, replies)));
         } else {
             let (handlers, cluster) = (Arc::clone(&self.server.handlers), self.cluster.clone());
             self.tasks.spawn(reply(id, async move { handle(&handlers, call, cluster).await }, cancelled, replies));

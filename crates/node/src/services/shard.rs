@@ -17,7 +17,7 @@ use granary_proto::internal::{
     shard_write_response,
 };
 use granary_proto::v12;
-use granary_runtime::Runtime;
+use granary_runtime::{Runtime, with_deferred_wakes};
 use granary_transport::{ClusterCheck, Services, methods};
 use granary_types::{Error, ErrorKind, NodeId, ShardId};
 use prost::Message;
@@ -35,6 +35,8 @@ use crate::served_sample::ServedRecords;
 
 /// The most keys of one call.
 const KEYS_MAX: usize = 10_000;
+/// A read of more keys gets a task, so that the other calls of its router do not wait for it.
+const KEYS_WITHOUT_TASK_MAX: usize = 256;
 /// The most writes of one call.
 const WRITES_MAX: usize = 10_000;
 /// The most shards for which one response contains leader votes.
@@ -96,16 +98,49 @@ impl ShardService {
         })
     }
 
-    /// Adds this service. Writes only wait for their Raft groups, so they need no task each.
+    /// Adds this service. Writes only wait for their Raft groups, and small reads are answered from memory, so both need no
+    /// task each.
     pub(crate) fn add_to(self, services: Services, check: &ClusterCheck) -> Services {
         let service = Arc::new(self);
-        let server = ShardServer::from_arc(Arc::clone(&service));
+        let (server, reading) = (ShardServer::from_arc(Arc::clone(&service)), Arc::clone(&service));
         let server = server.max_decoding_message_size(MESSAGE_LEN_MAX).max_encoding_message_size(MESSAGE_LEN_MAX);
         let write = move |request| {
             let service = Arc::clone(&service);
-            async move { service.write_to_replica(request).await }
+            with_deferred_wakes(async move { service.write_to_replica(request).await })
         };
-        services.with(check.guard(server)).with_method(&methods::WRITE, Some(check.clone()), write)
+        let read = move |request: internal::ReadShardsRequest| {
+            let service = Arc::clone(&reading);
+            async move {
+                if request.parts.iter().map(|part| part.keys.len()).sum::<usize>() <= KEYS_WITHOUT_TASK_MAX {
+                    return service.read_parts(request).await;
+                }
+                let runtime = service.runtime.clone();
+                Box::pin(runtime.run(async move { service.read_parts(request).await })).await
+            }
+        };
+        services.with(check.guard(server)).with_method(&methods::WRITE, Some(check.clone()), write).with_method(
+            &methods::READ_SHARDS,
+            Some(check.clone()),
+            read,
+        )
+    }
+
+    async fn read_parts(&self, request: internal::ReadShardsRequest) -> Result<internal::ReadShardsResponse, Status> {
+        let internal::ReadShardsRequest { parts, leader_check_shards } = request;
+        check_keys(parts.iter().map(|part| part.keys.len().max(1)).sum())?;
+        let began = self.runtime.instant();
+        let prepared = self.prepare_parts(&parts).await;
+        let wait = began.elapsed();
+        let tree_reads_max = TREE_READS_INLINE_MAX.div_ceil(parts.len().max(1));
+        let read = async |(part, prepared): (_, Option<_>)| internal::ShardReadResponse {
+            result: match prepared {
+                Some(prepared) => self.read_rows(part, prepared, tree_reads_max).await.ok(),
+                None => None,
+            },
+        };
+        let parts = join_all(parts.into_iter().zip(prepared).map(read)).await;
+        let times = Some(read_times(began, wait));
+        Ok(internal::ReadShardsResponse { parts, votes: self.votes(&leader_check_shards), times })
     }
 
     async fn write_to_replica(
@@ -188,8 +223,9 @@ impl ShardService {
     ) -> Result<shard_read_response::Result, Error> {
         let read = async {
             let PreparedRead { replica, read_under } = prepared?;
-            let labels: [&str; 2] = [&replica.shard().to_string(), level_label(request.level())];
-            self.metrics.reads.with_label_values(&labels).inc_by(request.keys.len() as u64);
+            let labels = || [replica.shard().to_string(), level_label(request.level()).to_owned()];
+            let counter = &replica.keys_read[request.level() as usize];
+            counter.get_or_init(|| self.metrics.reads.with_label_values(&labels())).inc_by(request.keys.len() as u64);
             let sampled = self.served.choose(&request.keys);
             let rows = replica.read(request, tree_reads_max).await?;
             if !sampled.is_empty() {
@@ -314,21 +350,7 @@ impl Shard for ShardService {
         &self,
         request: Request<internal::ReadShardsRequest>,
     ) -> Result<Response<internal::ReadShardsResponse>, Status> {
-        let internal::ReadShardsRequest { parts, leader_check_shards } = request.into_inner();
-        check_keys(parts.iter().map(|part| part.keys.len().max(1)).sum())?;
-        let began = self.runtime.instant();
-        let prepared = self.prepare_parts(&parts).await;
-        let wait = began.elapsed();
-        let tree_reads_max = TREE_READS_INLINE_MAX.div_ceil(parts.len().max(1));
-        let read = async |(part, prepared): (_, Option<_>)| internal::ShardReadResponse {
-            result: match prepared {
-                Some(prepared) => self.read_rows(part, prepared, tree_reads_max).await.ok(),
-                None => None,
-            },
-        };
-        let parts = join_all(parts.into_iter().zip(prepared).map(read)).await;
-        let times = Some(read_times(began, wait));
-        Ok(Response::new(internal::ReadShardsResponse { parts, votes: self.votes(&leader_check_shards), times }))
+        self.read_parts(request.into_inner()).await.map(Response::new)
     }
 
     async fn list(

@@ -11,6 +11,7 @@ use granary_proto::internal::shard_command::Command;
 use granary_proto::internal::view_request::Call;
 use granary_proto::internal::views_server::{Views, ViewsServer};
 use granary_proto::internal::{RepairLease, ShardCommand, ShardReply, ViewCommand, ViewRequest, ViewResponse};
+use granary_runtime::with_deferred_wakes;
 use granary_transport::{ClusterCheck, Services, methods};
 use granary_types::mutants::{Mutant, is_planted};
 use granary_types::{Error, ErrorKind, ShardId};
@@ -57,7 +58,7 @@ impl ViewService {
         let server = ViewsServer::from_arc(Arc::clone(&self)).max_decoding_message_size(MESSAGE_LEN_MAX);
         let call = move |request| {
             let service = Arc::clone(&self);
-            async move { service.respond(request).await }
+            with_deferred_wakes(async move { service.respond(request).await })
         };
         services.with(check.guard(server)).with_method(&methods::CALL_VIEWS, Some(check.clone()), call)
     }
