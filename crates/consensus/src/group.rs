@@ -31,7 +31,6 @@ use crate::election::failure_detector::{LastHeartbeat, LeaderFailureDetector};
 use crate::election::leadership::{Leadership, LeadershipWatcher};
 use crate::log::{LogStore, SharedLog};
 use crate::network::client::Network;
-use crate::network::commit_updates::FollowerReads;
 use crate::peers::PeerPool;
 use crate::propose::{self, AcknowledgedIndex, AppliedProposal, PendingProposal, ProposalBudget};
 use crate::reads::ReadQueue;
@@ -129,7 +128,6 @@ struct Inner {
     applied: watch::Receiver<u64>,
     leadership: watch::Receiver<Leadership>,
     reads: ReadQueue,
-    follower_reads: FollowerReads,
     leader_verifier: Arc<LeaderVerifier>,
     proposal_budget: ProposalBudget,
     acknowledged: AcknowledgedIndex,
@@ -203,7 +201,7 @@ impl Group {
             let raft = background.run(raft).await.map_err(|error| Error::Raft(error.to_string()))?;
 
             StartupHandshake::new(&raft, &peer_progress, Arc::clone(&peers), &spec, &runtime).start();
-            let leadership = LeadershipWatcher::start(&raft, &runtime);
+            let leadership = LeadershipWatcher::start(&raft, &background);
             let last_heartbeat = LastHeartbeat::new(runtime.instant());
             LeaderFailureDetector::new(&raft, &network, &last_heartbeat, &leadership, &settings, &runtime).start();
             let acknowledged = AcknowledgedIndex::default();
@@ -215,7 +213,6 @@ impl Group {
                 proposal_budget: ProposalBudget::new(settings.proposals_bytes_max),
                 metrics: raft.metrics(),
                 contacts: Mutex::default(),
-                follower_reads: FollowerReads::default(),
                 last_wake: tokio::sync::Mutex::default(),
                 sync_waiting_since: Mutex::default(),
                 snapshot_receive_slot: Semaphore::new(1),
@@ -383,15 +380,16 @@ impl Group {
         }
     }
 
-    /// Records a read that any replica may serve. For the next minute, the leader tells this replica of each commit within a
-    /// millisecond. Otherwise a busy leader waits up to 50 ms for an entry to send the committed index with.
+    /// Records a read that any replica may serve. For the next minute, leaders tell the replicas of this node of each commit within
+    /// a millisecond. Otherwise they wait up to 50 ms for an entry to send the committed index with.
     pub fn record_follower_read(&self) {
-        self.inner.follower_reads.record(self.inner.runtime.instant());
+        self.inner.peers.follower_reads.record(self.inner.runtime.instant());
     }
 
     /// Every node watches its replica of the meta group all the time.
     pub(crate) fn serves_reads(&self) -> bool {
-        self.inner.spec.group == ShardId::META || self.inner.follower_reads.are_recent(self.inner.runtime.instant())
+        self.inner.spec.group == ShardId::META
+            || self.inner.peers.follower_reads.are_recent(self.inner.runtime.instant())
     }
 
     /// The index of the last entry applied here; 0 before the first.

@@ -17,6 +17,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
+use crate::network::commit_updates::FollowerReads;
 use crate::type_config::Peer;
 
 /// How many snapshots are sent to one node at a time. Each takes a thread and a few megabytes there.
@@ -43,6 +44,8 @@ pub struct PeerPool {
     wake_slots: Semaphore,
     /// The newest connection for probes of each node, and when it was opened. It closes with its last probe.
     probe_channels: Mutex<HashMap<NodeId, (Weak<Channel>, Instant)>>,
+    /// Of all groups together, because reads are spread over the shards.
+    pub(crate) follower_reads: FollowerReads,
 }
 
 impl Default for PeerPool {
@@ -71,6 +74,7 @@ impl PeerPool {
             snapshot_write_slots: Arc::new(Semaphore::new(CONCURRENT_SNAPSHOT_WRITES)),
             wake_slots: Semaphore::new(CONCURRENT_WAKES),
             probe_channels: Mutex::default(),
+            follower_reads: FollowerReads::default(),
         }
     }
 

@@ -33,7 +33,8 @@ pub(crate) struct LeadershipWatcher {
 }
 
 impl LeadershipWatcher {
-    /// Starts the task that watches openraft, and returns what it publishes.
+    /// Starts the task that watches openraft, and returns what it publishes. Each entry wakes the task at a follower, so
+    /// `runtime` should be the thread of openraft.
     pub(crate) fn start(raft: &Raft, runtime: &Runtime) -> watch::Receiver<Leadership> {
         let (publish, leadership) = watch::channel(Leadership::default());
         let watcher = Self { server: raft.server_metrics(), data: raft.data_metrics(), publish };
@@ -45,7 +46,7 @@ impl LeadershipWatcher {
         loop {
             let (now, elected) = self.observe();
             self.publish.send_if_modified(|last| std::mem::replace(last, now) != now);
-            // The data metrics change with every entry, so they are watched only until the first confirmation.
+            // At a leader, the data metrics change with every entry, so they are watched only until the first confirmation.
             let changed = if elected && !now.leads {
                 tokio::select! {
                     changed = self.server.changed() => changed,

@@ -31,7 +31,7 @@ use tonic::{Code, Response, Status};
 use crate::Settings;
 use crate::capacity::Capacities;
 use crate::codec::{Malformed, entry_to_wire, log_id_from_wire, log_id_to_wire, vote_from_wire, vote_to_wire};
-use crate::network::commit_updates::{CommitDelay, coalesce_commit_updates};
+use crate::network::commit_updates::{LastAppend, coalesce_commit_updates};
 use crate::peers::{PeerPool, consensus_client};
 use crate::rollback_protection::log_progress::PeerProgress;
 use crate::snapshot::{SnapshotFile, SnapshotStore};
@@ -119,7 +119,7 @@ impl RaftNetworkFactory<TypeConfig> for Network {
             stats: Arc::clone(&self.stats),
             append_timeout: self.append_timeout,
             committed_sent: Arc::clone(&self.committed_sent),
-            commit_delay: Arc::default(),
+            last_append: Arc::default(),
         }
     }
 }
@@ -140,7 +140,7 @@ pub(crate) struct PeerClient {
     stats: Arc<Stats>,
     append_timeout: Duration,
     committed_sent: Arc<AtomicU64>,
-    commit_delay: Arc<Mutex<CommitDelay>>,
+    last_append: Arc<Mutex<LastAppend>>,
 }
 
 impl PeerClient {
@@ -248,14 +248,15 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
             committed: request.leader_commit.as_ref().map(log_id_to_wire),
             entries: request.entries.into_iter().map(entry_to_wire).collect(),
         };
-        let sent = self.runtime.instant();
         let response = self.call(&methods::APPEND_ENTRIES, &message, timeout).await?;
-        if !heartbeat {
-            self.commit_delay.lock().record_append(sent, self.runtime.instant(), response.serves_reads);
-        }
         self.record_progress(response.progress.as_ref())?;
         self.capacities.record(self.header.to_replica, response.capacity_bytes, response.load);
-        append_response_from_wire(response, previous, last).map_err(malformed)
+        let serves_reads = response.serves_reads;
+        let result = append_response_from_wire(response, previous, last).map_err(malformed)?;
+        if !heartbeat {
+            *self.last_append.lock() = LastAppend { matched: result.as_ref().ok().copied().flatten(), serves_reads };
+        }
+        Ok(result)
     }
 
     fn stream_append<'s, S>(
@@ -266,7 +267,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     where
         S: Stream<Item = AppendRequest> + OptionalSend + Unpin + 'static,
     {
-        let requests = coalesce_commit_updates(self.runtime.clone(), Arc::clone(&self.commit_delay), input);
+        let requests = coalesce_commit_updates(self.runtime.clone(), Arc::clone(&self.last_append), input);
         stream_append_sequential(self, requests, option)
     }
 

@@ -1,8 +1,8 @@
-//! Piggybacks the committed index on the next entries, so that a busy group sends one request for each entry instead of two.
+//! Piggybacks the committed index on the next entries, so that a group sends one request for each entry instead of two.
 //!
 //! After each commit, openraft sends the followers a request without entries. That request is held back, and dropped if a request
 //! with entries follows. The leader's response to the writer does not wait for it; only the followers apply later. So the delay is
-//! long only while entries keep coming, and only for followers that nobody reads from (ADR 38).
+//! short for a follower that somebody reads from, and long for all others (ADR 38).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,42 +14,36 @@ use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
 use tokio::time::{Instant, timeout_at};
 
-use crate::type_config::TypeConfig;
+use crate::type_config::{LogId, TypeConfig};
 
-/// The limits of the time for which an update of the committed index waits for entries.
-const DELAY_MIN: Duration = Duration::from_millis(1);
-const DELAY_MAX: Duration = Duration::from_millis(50);
-/// The next entry of a busy group comes within this many times the duration of an append.
-const APPENDS_PER_DELAY: u32 = 4;
+/// How long an update of the committed index waits for entries, if the follower serves reads and otherwise.
+const DELAY_WITH_READS: Duration = Duration::from_millis(1);
+const DELAY: Duration = Duration::from_millis(50);
 /// How long after a read a follower still asks for prompt updates.
 const READS_REMEMBERED: Duration = Duration::from_secs(60);
 
 type AppendRequest = AppendEntriesRequest<TypeConfig>;
 
-/// How long updates of the committed index wait before they are sent to one follower.
-#[derive(Debug)]
-pub(super) struct CommitDelay {
-    delay: Duration,
-    /// The group is busy if its next entries are sent by then.
-    next_entries_due: Option<Instant>,
+/// What one follower has answered to the last entries that it has appended.
+#[derive(Debug, Default)]
+pub(super) struct LastAppend {
+    pub(super) matched: Option<LogId>,
+    pub(super) serves_reads: bool,
 }
 
-impl Default for CommitDelay {
-    fn default() -> Self {
-        Self { delay: DELAY_MIN, next_entries_due: None }
+impl LastAppend {
+    /// How long a request without entries may wait. Any other than one that follows the appended entries searches for
+    /// the end of the follower's log.
+    fn delay(&self, previous: Option<LogId>) -> Duration {
+        match self.matched.is_some() && previous == self.matched {
+            true if self.serves_reads => DELAY_WITH_READS,
+            true => DELAY,
+            false => Duration::ZERO,
+        }
     }
 }
 
-impl CommitDelay {
-    /// Records a request with entries, and whether its response asked for prompt updates.
-    pub(super) fn record_append(&mut self, sent: Instant, responded: Instant, serves_reads: bool) {
-        let long = (APPENDS_PER_DELAY * (responded - sent)).clamp(DELAY_MIN, DELAY_MAX);
-        let is_busy = self.next_entries_due.replace(responded + long).is_some_and(|due| sent <= due);
-        self.delay = if is_busy && !serves_reads { long } else { DELAY_MIN };
-    }
-}
-
-/// When a replica last served a read that needs no leader.
+/// When a node last served a read that needs no leader.
 #[derive(Debug, Default)]
 pub(crate) struct FollowerReads(Mutex<Option<Instant>>);
 
@@ -66,39 +60,37 @@ impl FollowerReads {
 /// Drops each request that only updates the committed index if another request follows within the delay.
 pub(super) fn coalesce_commit_updates(
     runtime: Runtime,
-    delay: Arc<Mutex<CommitDelay>>,
+    last: Arc<Mutex<LastAppend>>,
     input: impl Stream<Item = AppendRequest> + Send + Unpin + 'static,
 ) -> BoxStream<'static, AppendRequest> {
-    Box::pin(stream::unfold((runtime, delay, input.fuse()), async |(runtime, delay, mut input)| {
+    Box::pin(stream::unfold((runtime, last, input.fuse()), async |(runtime, last, mut input)| {
         let mut request = input.next().await?;
-        let send_at = runtime.instant() + delay.lock().delay;
+        let send_at = runtime.instant() + last.lock().delay(request.prev_log_id);
         while request.entries.is_empty() && runtime.instant() < send_at {
             match timeout_at(send_at, input.next()).await {
                 Ok(Some(next)) => request = next,
                 Ok(None) | Err(_) => break,
             }
         }
-        Some((request, (runtime, delay, input)))
+        Some((request, (runtime, last, input)))
     }))
 }
 
 #[cfg(test)]
 mod tests {
+    use openraft::impls::leader_id_adv::LeaderId;
+
     use super::*;
 
     #[test]
-    fn the_delay_is_long_only_in_a_busy_group_whose_follower_serves_no_reads() {
-        let (start, mut commit) = (Runtime::system().instant(), CommitDelay::default());
-        let mut delay_ms_after = |sent_ms, responded_ms, serves_reads| {
-            let at = |ms| start + Duration::from_millis(ms);
-            commit.record_append(at(sent_ms), at(responded_ms), serves_reads);
-            commit.delay.as_millis()
-        };
-        assert_eq!(delay_ms_after(0, 5, false), 1, "the first entry");
-        assert_eq!(delay_ms_after(15, 20, false), 20, "entries keep coming");
-        assert_eq!(delay_ms_after(30, 35, true), 1, "the follower serves reads");
-        assert_eq!(delay_ms_after(40, 900, false), 50, "a slow follower");
-        assert_eq!(delay_ms_after(2_000, 2_005, false), 1, "a lone entry");
+    fn only_an_update_for_a_follower_without_reads_waits_long() {
+        let id = |index| Some(LogId::new(LeaderId { term: 1, node_id: 1 }, index));
+        let delay_ms =
+            |matched, serves_reads, previous| LastAppend { matched, serves_reads }.delay(previous).as_millis();
+        assert_eq!(delay_ms(id(7), false, id(7)), 50);
+        assert_eq!(delay_ms(id(7), true, id(7)), 1);
+        assert_eq!(delay_ms(id(7), false, id(9)), 0, "a probe");
+        assert_eq!(delay_ms(None, false, None), 0, "a probe of an empty log");
     }
 
     #[test]

@@ -67,7 +67,7 @@ fn covers_acknowledged(index: u64, acknowledged: u64) -> bool {
 /// Determines read indexes, and verifies for each that this replica leads.
 pub(crate) struct LeaderVerifier {
     raft: Raft,
-    /// Has the members. Unlike openraft's other metrics, these do not change with every entry.
+    /// Has the members. Unlike a leader's other metrics, these do not change with every entry.
     server: WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
     log: LogStore,
     network: Network,
