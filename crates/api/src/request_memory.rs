@@ -239,7 +239,12 @@ fn count_fields(mut message: &[u8], depth: usize) -> usize {
 }
 
 /// Not by prost, which allocates an error at the end of each text.
+#[inline]
 fn varint(bytes: &mut &[u8]) -> Option<u64> {
+    if let [byte @ 0..0x80, rest @ ..] = *bytes {
+        *bytes = rest;
+        return Some((*byte).into());
+    }
     let last = bytes.iter().take(10).position(|byte| *byte < 0x80)?;
     Some(bytes.split_off(..=last)?.iter().rfold(0, |value, byte| value << 7 | u64::from(byte & 0x7f)))
 }

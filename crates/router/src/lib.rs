@@ -93,6 +93,13 @@ enum WriteClass {
     ServingLog,
 }
 
+impl WriteClass {
+    /// Whether these writes yield to other work.
+    fn is_bulk(self) -> bool {
+        matches!(self, Self::Bulk | Self::ServingLog)
+    }
+}
+
 /// The reads that may share a request: those with one destination and consistency level.
 type ReadQueue = (Destination, Discriminant<Consistency>);
 

@@ -275,11 +275,11 @@ impl Runtime {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let runtime = self.clone();
+        let of_service = (kind == TaskKind::Service).then(|| self.clone());
         self.tokio_runtime().spawn(async move {
             // The panic hook has logged the panic.
             let panicked = AssertUnwindSafe(future).catch_unwind().await.is_err();
-            if kind == TaskKind::Service && (panicked || !runtime.is_shutting_down()) {
+            if let Some(runtime) = of_service.filter(|runtime| panicked || !runtime.is_shutting_down()) {
                 let how = if panicked { "panicked" } else { "ended before shutdown" };
                 runtime.fail(format!("task {name} {how}"));
             }

@@ -98,7 +98,8 @@ impl WriteBatcher {
         let bytes = Arc::new(Semaphore::new(bytes_max));
         let (sender, finder) = (Arc::clone(context), Arc::clone(context));
         let rounds = move || rounds_of_leader(&finder, shard, class);
-        let runtime = context.runtime.background();
+        // Small writes stay on the threads that have received them, and that have the connections to the nodes.
+        let runtime = if class.is_bulk() { context.runtime.background() } else { context.runtime.clone() };
         let batcher =
             Batcher::in_rounds(runtime, "router-write", limits, rounds, move |mut batch: Vec<PendingWrites>| {
                 let traces = trace::batch(batch.iter_mut().map(|pending| &mut pending.queued));
@@ -161,8 +162,7 @@ async fn send_writes(context: Arc<Context>, shard: ShardId, class: WriteClass, m
         responders.push(pending.responder);
     }
     context.metrics.batch_writes.observe(writes.len() as f64);
-    let is_best_effort = class == WriteClass::ServingLog;
-    let is_bulk = class == WriteClass::Bulk || is_best_effort;
+    let (is_bulk, is_best_effort) = (class.is_bulk(), class == WriteClass::ServingLog);
     let mut request = ShardWriteRequest { shard: shard.0, writes, writes_v12: Vec::new(), is_bulk, is_best_effort };
     granary_proto::v12::unwrap_request(&mut request);
     match write_to_shard(&context, request, deadline).await {
