@@ -41,11 +41,18 @@ pub struct BatchLimits {
     pub yields_before_send: u32,
 }
 
+/// What a batcher sends.
+pub trait BatchItem: Send + 'static {
+    /// Whether its caller has stopped waiting. Such an item is dropped, and takes no room in a batch. Otherwise an overloaded
+    /// batcher would send nearly empty batches, while its queue fills with the items of callers that have left.
+    fn is_abandoned(&self) -> bool;
+}
+
 /// The queue is full. Nothing has happened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct QueueFull;
 
-/// Sends a batch, and gives each item its response.
+/// Sends a batch, and gives each item its response. The batch is empty if all queued items were abandoned.
 type SendBatch<T> = Box<dyn Fn(Vec<T>) -> BoxFuture<'static, ()> + Send + Sync>;
 
 /// Returns the rounds that the next request takes part in, if any.
@@ -101,7 +108,7 @@ impl<T> fmt::Debug for Batcher<T> {
     }
 }
 
-impl<T: Send + 'static> Batcher<T> {
+impl<T: BatchItem> Batcher<T> {
     /// Creates an empty queue, whose batches `send` sends in tasks called `task`.
     pub fn new(
         runtime: Runtime,
@@ -177,14 +184,14 @@ impl<T: Send + 'static> Batcher<T> {
 }
 
 /// One of the requests that a batcher may have in flight.
-struct InFlightSlot<T: Send + 'static> {
+struct InFlightSlot<T: BatchItem> {
     batcher: Batcher<T>,
     /// The sum of the counts of the items in the current request.
     count: usize,
     permit: Option<RoundPermit>,
 }
 
-impl<T: Send + 'static> InFlightSlot<T> {
+impl<T: BatchItem> InFlightSlot<T> {
     /// Waits until the next request may be sent, and returns its batch. The previous request has its responses.
     async fn next_batch(&mut self) -> Option<Vec<T>> {
         let shared = &self.batcher.0;
@@ -212,17 +219,21 @@ impl<T: Send + 'static> InFlightSlot<T> {
         if !queue.may_send() {
             return None;
         }
-        let first = queue.items.pop_front()?;
-        let (mut count, mut weight, mut batch) = (first.count, first.weight, vec![first.item]);
-        while let Some(next) = queue.items.front()
-            && count + next.count <= limits.max_items
-            && weight + next.weight <= limits.max_weight
-        {
-            (count, weight) = (count + next.count, weight + next.weight);
-            batch.extend(queue.items.pop_front().map(|queued| queued.item));
+        let (mut count, mut weight, mut batch) = (0, 0, Vec::new());
+        while let Some(next) = queue.items.pop_front() {
+            let is_wanted = !next.item.is_abandoned();
+            let fits = count + next.count <= limits.max_items && weight + next.weight <= limits.max_weight;
+            if is_wanted && !fits && !batch.is_empty() {
+                queue.items.push_front(next);
+                break;
+            }
+            queue.count -= next.count;
+            if is_wanted {
+                (count, weight) = (count + next.count, weight + next.weight);
+                batch.push(next.item);
+            }
         }
         self.count = count;
-        queue.count -= count;
         queue.count_in_flight += count;
         Some(batch)
     }
@@ -235,7 +246,7 @@ impl<T: Send + 'static> InFlightSlot<T> {
     }
 }
 
-impl<T: Send + 'static> Drop for InFlightSlot<T> {
+impl<T: BatchItem> Drop for InFlightSlot<T> {
     fn drop(&mut self) {
         {
             let mut queue = self.batcher.0.queue.lock();
@@ -263,6 +274,14 @@ mod tests {
         stall_timeout: None,
         yields_before_send: 1,
     };
+
+    const ABANDONED: u32 = u32::MAX;
+
+    impl BatchItem for u32 {
+        fn is_abandoned(&self) -> bool {
+            *self == ABANDONED
+        }
+    }
 
     /// A batcher that reports each batch and ends it when it gets a permit.
     fn batcher(limits: BatchLimits) -> (Batcher<u32>, mpsc::UnboundedReceiver<Vec<u32>>, Arc<Semaphore>) {
@@ -326,6 +345,14 @@ mod tests {
         }
         responses.add_permits(1);
         assert_eq!(batches.recv().await, Some((1..10).collect()));
+    }
+
+    #[tokio::test]
+    async fn abandoned_items_take_no_room_in_a_batch_and_leave_the_queue() {
+        let (batcher, mut batches, _responses) = batcher(LIMITS);
+        submit(&batcher, (0..100).map(|item| if item % 10 == 5 { item } else { ABANDONED }));
+        assert_eq!(batches.recv().await, Some((5..100).step_by(10).collect()));
+        assert_eq!(batcher.submit(0, 100, 1), Ok(()), "the queue is empty");
     }
 
     #[tokio::test]

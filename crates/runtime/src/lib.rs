@@ -32,7 +32,7 @@ use tokio_util::task::AbortOnDropHandle;
 use background::BackgroundHandles;
 pub use background::{Background, background_runtime, has_low_priority};
 pub use backoff::Backoff;
-pub use batcher::{BatchLimits, Batcher, QueueFull};
+pub use batcher::{BatchItem, BatchLimits, Batcher, QueueFull};
 pub use deferred_wakes::{wake_deferred, with_deferred_wakes};
 pub use memory::{MemoryPressure, MemoryUse};
 pub use rounds::Rounds;

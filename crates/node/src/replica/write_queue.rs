@@ -16,7 +16,7 @@ use granary_consensus::{Group, ProposeError};
 use granary_online_store::{Pressure, ShardStore, check_piece};
 use granary_proto::internal::{self, refused_writes::Cause, shard_command::Command, write_outcome::Status};
 use granary_proto::v12;
-use granary_runtime::{BatchLimits, Batcher, MemoryPressure, MemoryUse, QueueFull, Runtime};
+use granary_runtime::{BatchItem, BatchLimits, Batcher, MemoryPressure, MemoryUse, QueueFull, Runtime};
 use granary_types::{Error, ErrorKind, NodeId, ShardId};
 use parking_lot::Mutex;
 use prost::Message;
@@ -64,6 +64,13 @@ struct WriteRequest {
     responder: oneshot::Sender<Result<AppliedWrites, ReplicaError>>,
     /// The share of the queue's bytes that the writes take until they have their outcomes.
     _permit: Permit,
+}
+
+/// A caller that has given up will retry, and its first attempt need not go through the Raft log too.
+impl BatchItem for WriteRequest {
+    fn is_abandoned(&self) -> bool {
+        self.responder.is_closed()
+    }
 }
 
 /// The queue in front of a replica's Raft group. Cheap to clone.
@@ -258,8 +265,7 @@ struct Committer {
 impl Committer {
     async fn commit(self: Arc<Self>, mut batch: Vec<WriteRequest>) {
         self.throttle().await;
-        // A caller that has given up by now will retry, and its first attempt need not go through the Raft log too.
-        batch.retain(|request| !request.responder.is_closed());
+        batch.retain(|request| !request.is_abandoned());
         if !batch.is_empty() {
             self.propose(batch).await;
         }

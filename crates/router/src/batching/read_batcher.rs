@@ -15,7 +15,7 @@ use granary_proto::internal::shard_read_response::Result as Response;
 use granary_proto::internal::{
     LeaderVote, ReadLevel, ReadShardsRequest, ReadShardsResponse, ReadTimes, ShardReadRequest, ShardRows,
 };
-use granary_runtime::{BatchLimits, Batcher, QueueFull, trace};
+use granary_runtime::{BatchItem, BatchLimits, Batcher, QueueFull, trace};
 use granary_shard_client::{Deadline, ReplicaCallError, ReplicaPolicy, ShardCallError, not_leader};
 use granary_transport::{Channel, methods};
 use granary_types::{Error, ErrorKind, NodeId, ShardId};
@@ -40,6 +40,12 @@ pub(crate) struct PendingRead {
     deadline: Deadline,
     result: oneshot::Sender<ReadResult>,
     queued: trace::Span,
+}
+
+impl BatchItem for PendingRead {
+    fn is_abandoned(&self) -> bool {
+        self.result.is_closed()
+    }
 }
 
 /// A [`Batcher`] for the reads with the same destination and consistency level. Cheap to clone.
@@ -103,8 +109,7 @@ struct Sender {
 
 impl Sender {
     /// Sends a batch in one request, and gives each read its rows. Its caller may have stopped waiting by then.
-    async fn send_batch(self: Arc<Self>, mut batch: Vec<PendingRead>) {
-        batch.retain(|read| !read.result.is_closed());
+    async fn send_batch(self: Arc<Self>, batch: Vec<PendingRead>) {
         let Some(deadline) = batch.iter().map(|read| read.deadline).max() else {
             return self.context.leader_check.cancel_reads(self.destination);
         };

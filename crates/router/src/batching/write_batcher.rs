@@ -5,11 +5,12 @@ use std::sync::Arc;
 
 use granary_proto::internal::shard_write_response::Result as Response;
 use granary_proto::internal::{ShardWriteRequest, ShardWritten, Write, WriteOutcome, WriteTimes};
-use granary_runtime::{BatchLimits, Batcher, QueueFull, Rounds, trace};
+use granary_runtime::{BatchItem, BatchLimits, Batcher, QueueFull, Rounds, trace};
 use granary_shard_client::{Deadline, ReplicaCallError, ReplicaPolicy, ShardCallError, ShardResponse, not_leader};
 use granary_transport::methods;
 use granary_types::{Error, ErrorKind, NodeId, ShardId};
 use parking_lot::Mutex;
+use prometheus::IntGauge;
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 
@@ -44,6 +45,30 @@ struct PendingWrites {
     deadline: Deadline,
     responder: Responder,
     queued: trace::Span,
+    _counted: CountedAsQueued,
+}
+
+impl BatchItem for PendingWrites {
+    fn is_abandoned(&self) -> bool {
+        self.responder.result.is_closed()
+    }
+}
+
+/// Keeps writes in the metric of queued writes until it is dropped.
+struct CountedAsQueued(IntGauge, i64);
+
+impl CountedAsQueued {
+    fn new(gauge: &IntGauge, writes: usize) -> Self {
+        let writes = i64::try_from(writes).unwrap_or(i64::MAX);
+        gauge.add(writes);
+        Self(gauge.clone(), writes)
+    }
+}
+
+impl Drop for CountedAsQueued {
+    fn drop(&mut self) {
+        self.0.sub(self.1);
+    }
 }
 
 /// The caller that waits for the outcomes of its writes.
@@ -125,13 +150,9 @@ impl WriteBatcher {
         let permit = QueuePermit { context: Arc::clone(&self.context), bytes, _permit: permit };
         let (sender, result) = oneshot::channel();
         let responder = Responder { count, result: sender, _permit: permit };
-        let pending = PendingWrites { writes, deadline, responder, queued: trace::span("router.queue") };
-        // Counted before the writes can be sent.
-        self.context.metrics.queued_writes.add(gauge_value(count));
-        self.batcher.submit(pending, count, weight).map_err(|QueueFull| {
-            self.context.metrics.queued_writes.sub(gauge_value(count));
-            full("writes")
-        })?;
+        let _counted = CountedAsQueued::new(&self.context.metrics.queued_writes, count);
+        let pending = PendingWrites { writes, deadline, responder, queued: trace::span("router.queue"), _counted };
+        self.batcher.submit(pending, count, weight).map_err(|QueueFull| full("writes"))?;
         let timed_out = || ShardCallError { error: ReplicaCallError::TimedOut, may_have_run: true };
         tokio::time::timeout_at(deadline.0, result).await.map_err(|_| timed_out())?.map_err(|_| timed_out())?
     }
@@ -150,11 +171,8 @@ fn rounds_of_leader(context: &Context, shard: ShardId, class: WriteClass) -> Opt
 }
 
 /// Sends a batch to the shard in one request, and gives each caller the outcomes of its writes.
-async fn send_writes(context: Arc<Context>, shard: ShardId, class: WriteClass, mut batch: Vec<PendingWrites>) {
+async fn send_writes(context: Arc<Context>, shard: ShardId, class: WriteClass, batch: Vec<PendingWrites>) {
     let dequeued = batch.iter().map(|pending| pending.responder.count).sum();
-    context.metrics.queued_writes.sub(gauge_value(dequeued));
-    // The callers of these have stopped waiting, and they were not sent.
-    batch.retain(|pending| !pending.responder.result.is_closed());
     let Some(deadline) = batch.iter().map(|pending| pending.deadline).max() else { return };
     let (mut writes, mut responders) = (Vec::with_capacity(dequeued), Vec::with_capacity(batch.len()));
     for pending in batch {
@@ -205,8 +223,4 @@ fn record_times(times: Option<WriteTimes>) {
     if let Some(WriteTimes { queue_us, commit_us, apply_us }) = times {
         trace::remote_spans(&[("shard.queue", queue_us), ("shard.commit", commit_us), ("shard.apply", apply_us)]);
     }
-}
-
-fn gauge_value(writes: usize) -> i64 {
-    i64::try_from(writes).unwrap_or(i64::MAX)
 }
