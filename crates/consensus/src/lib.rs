@@ -13,6 +13,7 @@ mod capacity;
 pub mod codec;
 mod election;
 mod error;
+mod follower_reads;
 mod fsync;
 mod group;
 pub mod log;

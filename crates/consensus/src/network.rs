@@ -1,4 +1,4 @@
 //! Sends Raft's messages to other replicas. [`crate::service`] receives them.
 
 pub(crate) mod client;
-pub(crate) mod commit_updates;
+mod commit_updates;

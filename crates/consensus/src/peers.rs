@@ -17,7 +17,7 @@ use parking_lot::{Mutex, RwLock};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 use tokio::time::Instant;
 
-use crate::network::commit_updates::FollowerReads;
+use crate::follower_reads::FollowerReads;
 use crate::type_config::Peer;
 
 /// How many snapshots are sent to one node at a time. Each takes a thread and a few megabytes there.

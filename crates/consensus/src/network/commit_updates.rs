@@ -12,15 +12,13 @@ use granary_runtime::Runtime;
 use openraft::base::BoxStream;
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::Mutex;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::timeout_at;
 
 use crate::type_config::{LogId, TypeConfig};
 
 /// How long an update of the committed index waits for entries, if the follower serves reads and otherwise.
 const DELAY_WITH_READS: Duration = Duration::from_millis(1);
 const DELAY: Duration = Duration::from_millis(50);
-/// How long after a read a follower still asks for prompt updates.
-const READS_REMEMBERED: Duration = Duration::from_secs(60);
 
 type AppendRequest = AppendEntriesRequest<TypeConfig>;
 
@@ -40,20 +38,6 @@ impl LastAppend {
             true => DELAY,
             false => Duration::ZERO,
         }
-    }
-}
-
-/// When a node last served a read that needs no leader.
-#[derive(Debug, Default)]
-pub(crate) struct FollowerReads(Mutex<Option<Instant>>);
-
-impl FollowerReads {
-    pub(crate) fn record(&self, now: Instant) {
-        *self.0.lock() = Some(now);
-    }
-
-    pub(crate) fn are_recent(&self, now: Instant) -> bool {
-        self.0.lock().is_some_and(|read| now < read + READS_REMEMBERED)
     }
 }
 
@@ -91,13 +75,5 @@ mod tests {
         assert_eq!(delay_ms(id(7), true, id(7)), 1);
         assert_eq!(delay_ms(id(7), false, id(9)), 0, "a probe");
         assert_eq!(delay_ms(None, false, None), 0, "a probe of an empty log");
-    }
-
-    #[test]
-    fn a_follower_remembers_a_read_for_a_minute() {
-        let (now, reads) = (Runtime::system().instant(), FollowerReads::default());
-        assert!(!reads.are_recent(now));
-        reads.record(now);
-        assert_eq!([59, 61].map(|seconds| reads.are_recent(now + Duration::from_secs(seconds))), [true, false]);
     }
 }
