@@ -98,6 +98,8 @@ async fn serve_connection(runtime: Runtime, stream: Stream, handler: Handler, re
     });
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder.http2().max_concurrent_streams(STREAMS_MAX).max_frame_size(FRAME_BYTES_MAX);
+    // A client may cancel all of its requests before a busy server has seen them. hyper would close the connection after 20.
+    builder.http2().max_pending_accept_reset_streams(STREAMS_MAX as usize);
     let mut connection = Box::pin(builder.serve_connection(TokioIo::new(socket.clone()), service));
     let end = async {
         let first = lifetime.min(FIRST_REQUEST_TIMEOUT);
@@ -208,9 +210,41 @@ pub(crate) async fn wait_for_stop(runtime: &Runtime) -> anyhow::Result<()> {
 mod tests {
     use granary_tls::Listener;
     use hyper::client::conn::http2;
-    use tokio::net::{TcpListener, TcpSocket};
+    use tokio::io::AsyncReadExt;
+    use tokio::net::{TcpListener, TcpSocket, TcpStream};
 
     use super::*;
+
+    #[tokio::test]
+    async fn many_cancelled_requests_do_not_close_the_connection() -> anyhow::Result<()> {
+        const HEADERS: u8 = 1;
+        const GO_AWAY: u8 = 7;
+        const LAST_STREAM: u32 = 401;
+        let frame = |kind: u8, flags: u8, stream: u32, payload: &[u8]| {
+            [&[0, 0, payload.len() as u8, kind, flags], &stream.to_be_bytes()[..], payload].concat()
+        };
+        // `GET http://g/`, and the reset with which a client cancels it.
+        let request = |stream| frame(HEADERS, 5, stream, &[0x82, 0x86, 0x84, 1, 1, b'g']);
+        let cancelled = |stream| [request(stream), frame(3, 0, stream, &[0, 0, 0, 8])].concat();
+        let mut sent = [&b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n"[..], &frame(4, 0, 0, &[])].concat();
+        sent.extend((1..LAST_STREAM).step_by(2).flat_map(cancelled).chain(request(LAST_STREAM)));
+        let mut listener = Listener::new(TcpListener::bind("127.0.0.1:0").await?, None);
+        let mut client = TcpStream::connect(listener.local_addr()?).await?;
+        client.write_all(&sent).await?;
+        let handler: Handler = Box::new(|_| Box::pin(async { Ok(().into_response()) }));
+        let mut tasks = JoinSet::new();
+        tasks.spawn(serve_connection(Runtime::system(), listener.accept().await, handler, Reporter::default()));
+
+        loop {
+            let [len @ .., kind] = client.read_u32().await?.to_be_bytes();
+            let (_flags, stream) = (client.read_u8().await?, client.read_u32().await?);
+            assert_ne!(kind, GO_AWAY);
+            if (kind, stream) == (HEADERS, LAST_STREAM) {
+                return Ok(());
+            }
+            client.read_exact(&mut vec![0; u16::from_be_bytes([len[1], len[2]]).into()]).await?;
+        }
+    }
 
     #[tokio::test]
     async fn a_slow_http2_client_gets_its_whole_response_at_shutdown() -> anyhow::Result<()> {
