@@ -287,7 +287,8 @@ impl Replica {
         request: &internal::ShardReadRequest,
         ask_leader: impl AsyncFnOnce(NodeId) -> Result<u64, ReplicaError>,
     ) -> Result<u64, ReplicaError> {
-        if request.level() != internal::ReadLevel::Linearizable {
+        // Checks of readiness have no keys.
+        if request.level() != internal::ReadLevel::Linearizable && !request.keys.is_empty() {
             self.group.record_follower_read();
         }
         match request.level() {
