@@ -62,6 +62,7 @@ pub(crate) fn share(all: StoreSettings, replicas: usize) -> StoreSettings {
     StoreSettings {
         memtable_bytes: all.memtable_bytes / replicas,
         checkpoint_bytes: all.checkpoint_bytes / replicas,
+        churn_bytes: all.churn_bytes / replicas,
         index_cache_bytes: all.index_cache_bytes / replicas,
         row_cache_bytes: all.row_cache_bytes / replicas,
         change_log_budget_bytes: all.change_log_budget_bytes.div_ceil(replicas as u64),

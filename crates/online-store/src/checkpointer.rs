@@ -4,6 +4,9 @@
 //! that; the checkpointer takes the control lock only to swap a map. In between, it merges SSTables ([`merging`]) and
 //! verifies a tree that was attached.
 //!
+//! A cell costs the tree several times as much as an SSTable. So the tree gets only cells that have settled: while the rows
+//! churn, it counts as unverified, and the scan that repairs it waits.
+//!
 //! It is a state machine: [`Inner::step`] does one bounded piece of each kind of work. It is driven by a thread that
 //! stores share ([`thread`]), or by the owner of the store ([`crate::ShardStore::open_stepped`]); in the second case, a
 //! function that waits for the checkpointer drives it too. After an error or a panic, the store has failed permanently
@@ -27,6 +30,8 @@ use crate::storage::checkpointer_state::{CheckpointerState, Driver, Worker};
 
 /// With this many SSTables, checkpoints wait for a running merge, and so writes slow down.
 const SSTABLES_MAX: usize = 96;
+/// The rows churn if this part of them is written in one interval. So a scan reads at most as many times what it repairs.
+const CHURN_DIVISOR: u64 = 8;
 /// How often a merge that could not begin is tried again.
 const MERGE_RETRY_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -83,7 +88,7 @@ impl Inner {
         let merged = self.continue_merges(worker)?;
         let is_stalled = merged && self.rows.sstables().tables.len() >= SSTABLES_MAX;
         let flushed = !is_stalled && self.continue_checkpoint(worker)?;
-        Ok(self.continue_verification()? || flushed || merged)
+        Ok(!worker.is_churning && self.continue_verification()? || flushed || merged)
     }
 
     /// Whether the rows in the memtable are old enough to be written. If so, the next interval begins.
@@ -94,10 +99,16 @@ impl Inner {
             worker.flush_at = Some(now + Duration::from_millis(self.settings().checkpoint_age_ms.max(1)));
         }
         if has_ended {
+            worker.is_churning &= self.is_churn(worker.interval_bytes);
             worker.is_at_rest = std::mem::take(&mut worker.interval_bytes) < self.settings().checkpoint_bytes;
             worker.lacks_space = false;
         }
         has_ended
+    }
+
+    fn is_churn(&self, interval_bytes: usize) -> bool {
+        interval_bytes > self.settings().churn_bytes
+            && interval_bytes as u64 > self.rows.sstables().hash.bytes / CHURN_DIVISOR
     }
 
     fn freeze_if_due(&self, is_old: bool) {

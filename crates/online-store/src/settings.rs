@@ -13,6 +13,9 @@ pub struct Settings {
     pub checkpoint_age_ms: u64,
     /// Cells written to the tree in one step of the checkpointer.
     pub checkpoint_step_cells: usize,
+    /// The tree gets no cells while checkpoints write more than this many bytes, and more than an eighth of all rows, in
+    /// `checkpoint_age_ms`.
+    pub churn_bytes: usize,
     /// The most bytes of the SSTables' indexes and Bloom filters that are kept in memory. Others are read for each lookup.
     pub index_cache_bytes: usize,
     /// The size of the row cache in bytes.
@@ -30,6 +33,7 @@ impl Default for Settings {
             checkpoint_bytes: 16 << 20,
             checkpoint_age_ms: 30_000,
             checkpoint_step_cells: 1_024,
+            churn_bytes: 16 << 20,
             index_cache_bytes: 32 << 20,
             row_cache_bytes: 64 << 20,
             change_log_budget_bytes: 256 << 20,

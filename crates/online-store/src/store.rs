@@ -77,7 +77,7 @@ pub struct Status {
 pub enum EngineState {
     /// The store has no tree.
     Detached,
-    /// The tree is being compared with the SSTables and repaired, and is not read yet.
+    /// The tree is not read until it was compared with the SSTables and repaired. That waits while the rows churn.
     Verifying,
     /// Reads use the tree.
     Verified,
@@ -170,7 +170,7 @@ impl ShardStore {
         }
     }
 
-    /// Blocks while a tree is being verified.
+    /// Blocks until the tree is verified, which takes as long as the rows churn.
     ///
     /// # Errors
     /// `Closed` or the store's failure.

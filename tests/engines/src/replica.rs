@@ -28,6 +28,7 @@ pub fn settings() -> Settings {
         checkpoint_bytes: 24 << 10,
         checkpoint_age_ms: 10,
         checkpoint_step_cells: 16,
+        churn_bytes: usize::MAX,
         row_cache_bytes: 16 << 10,
         change_log_budget_bytes: 0,
         ..Settings::default()

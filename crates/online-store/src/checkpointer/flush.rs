@@ -49,9 +49,9 @@ impl Inner {
         let oldest = self.rows.memory.read().oldest_immutable().map(|it| (Arc::clone(&it.checkpoint), it.slots()));
         let Some((checkpoint, slots)) = oldest else { return Ok(false) };
         // Sorted without the lock, because apply waits for it.
-        let cells = memtable::sorted(&slots);
+        let cells = memtable::sorted(slots);
         let added = self.write_sstables(worker, &cells)?;
-        if let Some(engine) = &*self.rows.engine.read() {
+        if let Some(engine) = self.rows.engine.read().as_ref().filter(|_| !worker.is_churning) {
             let for_engine = cells.iter().filter(|(_, value)| cell::belongs_in_engine(value));
             for_engine.for_each(|(key, _)| engine.keys.insert(key));
         }
@@ -60,6 +60,10 @@ impl Inner {
         self.rows.set_sstables(Arc::clone(set));
         worker.interval_bytes += cells.iter().map(|(_, value)| value.len()).sum::<usize>();
         worker.is_at_rest &= worker.interval_bytes < self.settings().checkpoint_bytes;
+        if !worker.is_churning && self.is_churn(worker.interval_bytes) {
+            worker.is_churning = true;
+            self.rows.verify_tree_again();
+        }
         worker.flush = Some(cells.into_iter());
         Ok(true)
     }

@@ -43,6 +43,8 @@ pub(crate) struct Worker {
     pub(crate) interval_bytes: usize,
     /// Whether little was written in the last interval, and since.
     pub(crate) is_at_rest: bool,
+    /// Whether the tree is left alone, because much of the rows was written in this interval or the last.
+    pub(crate) is_churning: bool,
     /// Whether the disk had no room for a merge in the current interval.
     pub(crate) lacks_space: bool,
     /// The cells of the current checkpoint that the engine and the row cache have yet to get, in key order.

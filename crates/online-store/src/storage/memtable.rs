@@ -92,16 +92,20 @@ pub(crate) struct Checkpoint {
 
 impl ImmutableMemtable {
     /// The cells by slot, for [`sorted`].
-    pub(crate) fn slots(&self) -> Vec<Arc<SlotCells>> {
-        self.cells.slots.values().cloned().collect()
+    pub(crate) fn slots(&self) -> Vec<([u8; 2], Arc<SlotCells>)> {
+        self.cells.slots.iter().map(|(slot, cells)| (*slot, Arc::clone(cells))).collect()
     }
 }
 
 /// The cells of the slots in key order. Shares their bytes.
-pub(crate) fn sorted(slots: &[Arc<SlotCells>]) -> Vec<(Bytes, Bytes)> {
-    let cells = slots.iter().flat_map(|slot| &slot.cells);
-    let mut cells: Vec<_> = cells.map(|(key, cell)| (key.clone(), cell.clone())).collect();
-    cells.sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+pub(crate) fn sorted(mut slots: Vec<([u8; 2], Arc<SlotCells>)>) -> Vec<(Bytes, Bytes)> {
+    slots.sort_unstable_by_key(|(slot, _)| u16::from_be_bytes(*slot));
+    let mut cells = Vec::with_capacity(slots.iter().map(|(_, slot)| slot.cells.len()).sum());
+    for (_, slot) in slots {
+        let start = cells.len();
+        cells.extend(slot.cells.iter().map(|(key, cell)| (key.clone(), cell.clone())));
+        cells[start..].sort_unstable_by(|(one, _), (other, _)| one.cmp(other));
+    }
     cells
 }
 
@@ -122,9 +126,6 @@ impl Memtable {
 
     /// Like [`Self::get`], for several keys.
     pub(crate) fn get_all(&self, keys: &[&[u8]]) -> Vec<Option<Bytes>> {
-        if self.active.is_empty() && self.immutable.is_empty() {
-            return vec![None; keys.len()];
-        }
         let mut found = vec![None; keys.len()];
         for cells in [&self.active].into_iter().chain(self.immutable.iter().rev().map(|immutable| &immutable.cells)) {
             cells.get_all(keys, &mut found);
@@ -265,7 +266,7 @@ mod tests {
         }
         table.freeze(0, StateHash::default());
         let (whole, slots) = (table.bytes(), table.oldest_immutable().expect("it was frozen").slots());
-        let keys: Vec<_> = sorted(&slots).into_iter().map(|(key, _)| key).collect();
+        let keys: Vec<_> = sorted(slots).into_iter().map(|(key, _)| key).collect();
         assert_eq!(keys, ["s1a", "s1b", "s2a", "s3a"]);
         assert!(table.release_before(b"s1b").is_empty(), "a slot is released only as a whole");
         assert_eq!(table.release_before(b"s3a").len(), 2);

@@ -37,6 +37,7 @@ pub(crate) const SETTINGS: Settings = Settings {
     // Checkpoints only on request.
     checkpoint_age_ms: 3_600_000,
     checkpoint_step_cells: 4,
+    churn_bytes: usize::MAX,
     index_cache_bytes: 1 << 20,
     row_cache_bytes: 64 * 2_000,
     change_log_budget_bytes: BUDGET,

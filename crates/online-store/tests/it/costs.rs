@@ -4,7 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use granary_online_store::Settings;
+use granary_online_store::{EngineState, Settings};
 use granary_proto::internal::RowStatus as Status;
 use granary_proto::internal::shard_command::Command;
 use granary_proto::internal::{LoadPiece, LoadedRow, WriteV12 as Write};
@@ -84,6 +84,35 @@ fn sorted_load_is_written_once_into_one_file_and_not_to_the_engine() {
     let status = store.status();
     assert_eq!((status.cells, status.memtable_bytes, store.files().len(), tree.written()), (500, 0, 1, 0));
     assert!(status.sstable_bytes_written < status.row_bytes * 21 / 20, "{status:?}");
+}
+
+#[test]
+fn the_engine_gets_churning_rows_once_after_they_have_settled() {
+    let (store, tree) = (opened(Settings { churn_bytes: 10 * ROW_BYTES as usize, ..SMALL_MEMTABLE }), Arc::default());
+    store.attach(&tree);
+    let mut now = Instant::now();
+    let mut end_interval = || {
+        now += Duration::from_hours(2);
+        store.step(now);
+        store.step_until_idle();
+        (store.engine_state(), tree.written())
+    };
+    end_interval();
+    put_all(&store, 0..5);
+    assert_eq!(end_interval(), (EngineState::Verified, 5), "a few writes go to the engine at once");
+    for _ in 0..3 {
+        put_all(&store, 0..200);
+        assert_eq!(end_interval(), (EngineState::Verifying, 5));
+    }
+    apply(&store, store.status().applied_index + 1, &erase(0, &name(0)));
+    store.checkpoint().expect("is written");
+    let statuses = || [0, 1, 199, 200].map(|record| read(&store, &name(record)).status());
+    let expected = [Status::NotFound, Status::Found, Status::Found, Status::NotFound];
+    assert_eq!(statuses(), expected, "the engine still has the erased record");
+    assert_eq!(end_interval(), (EngineState::Verified, 5 + 200));
+    assert_eq!(statuses(), expected);
+    put_all(&store, 1..21);
+    assert_eq!(end_interval(), (EngineState::Verified, 5 + 200 + 20), "a tenth of the rows causes no scan of all");
 }
 
 #[test]
