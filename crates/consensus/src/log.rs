@@ -10,6 +10,7 @@ mod recovery_point;
 mod shared;
 mod store;
 mod sync;
+mod sync_turns;
 mod wal;
 
 pub use crate::log::memory::{MemoryDisk, SyncTimes};

@@ -18,7 +18,7 @@ use granary_proto::internal::log_record::Kind;
 use granary_runtime::wake_deferred;
 use granary_types::mutants::{Mutant, is_planted};
 use granary_types::{ReplicaId, ShardId};
-use parking_lot::{Condvar, Mutex, MutexGuard};
+use parking_lot::Mutex;
 use raft_log::api::raft_log_writer::RaftLogWriter;
 use raft_log::{Callback, RaftLog};
 use tokio::sync::Notify;
@@ -28,6 +28,7 @@ use crate::log::medium::Medium;
 use crate::log::memory::MemoryDisk;
 use crate::log::recovery_point::{RecoveryPoint, RecoveryPointFile};
 use crate::log::sync::{LogTypes, SyncCallback, SyncState, SyncWaiter};
+use crate::log::sync_turns::{SyncTurns, Turn};
 use crate::log::wal::{PADDING_KEY, Wal};
 use crate::{Error, Settings};
 
@@ -41,7 +42,7 @@ pub struct SharedLog(Arc<Owner>);
 #[derive(Debug)]
 struct Owner {
     inner: Arc<Inner>,
-    /// Wakes the thread.
+    /// Requests a sync.
     sync_waker: Waker,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -49,8 +50,8 @@ struct Owner {
 #[derive(Debug)]
 struct Inner {
     state: Mutex<State>,
-    has_work: Condvar,
-    /// The same for the task that syncs a simulated disk.
+    turns: Arc<SyncTurns>,
+    /// Wakes the task that syncs a simulated disk.
     has_simulated_work: Notify,
     sync: Arc<SyncState>,
 }
@@ -107,7 +108,7 @@ impl SharedLog {
         }
         let (state, sync) = (State { wal: Some(wal), waiting: Vec::new() }, Arc::new(SyncState::new(recovery_point)));
         let inner =
-            Arc::new(Inner { state: state.into(), has_work: Condvar::new(), has_simulated_work: Notify::new(), sync });
+            Arc::new(Inner { state: state.into(), turns: Arc::default(), has_simulated_work: Notify::new(), sync });
         Self(Arc::new(Owner { sync_waker: Arc::clone(&inner).into(), inner, thread: Mutex::default() }))
     }
 
@@ -232,11 +233,14 @@ impl Owner {
         let Some(Wal { medium, end, .. }) = state.wal.take() else { return };
         let waiting = std::mem::take(&mut state.waiting);
         drop(state);
-        self.sync_waker.wake_by_ref();
+        self.inner.turns.close();
+        self.inner.has_simulated_work.notify_one();
         drop(self.thread.lock().take().map(JoinHandle::join));
         let sync = &self.inner.sync;
         let (Medium::Files(mut files), Some(recovery_point)) = (medium, &sync.recovery_point) else { return };
-        let _ = self.inner.start_sync(&mut files, end, waiting).recv();
+        let (running, ended) = mpsc::channel::<()>();
+        self.inner.start_sync(&mut files, end, waiting, running);
+        let _ = ended.recv();
         let idle = sync.unless_failed(|| files.wait_worker_idle());
         drop(files);
         let saved =
@@ -255,26 +259,37 @@ impl Drop for Owner {
 
 impl Wake for Inner {
     fn wake(self: Arc<Self>) {
-        self.has_work.notify_one();
-        self.has_simulated_work.notify_one();
+        let mut state = self.state.lock();
+        match state.wal.as_ref().map(|wal| &wal.medium) {
+            Some(Medium::Files(_)) if !state.waiting.is_empty() => {
+                self.turns.request().into_iter().for_each(|turn| self.take_turn(&mut state, turn));
+            }
+            Some(Medium::Memory(_)) => self.has_simulated_work.notify_one(),
+            _ => {}
+        }
     }
 }
 
 impl Inner {
-    /// Collects garbage and syncs, until the log is closed.
+    /// Starts the syncs that no writer has started, until the log is closed.
     fn run(&self) {
-        let mut state = self.state.lock();
-        loop {
-            let waiting = self.prepare_sync(&mut state);
-            let Some(Wal { medium: Medium::Files(files), end, .. }) = &mut state.wal else { return };
-            match waiting.map(|waiting| self.start_sync(files, *end, waiting)) {
-                Some(ended) => _ = MutexGuard::unlocked(&mut state, || ended.recv()),
-                None => self.has_work.wait(&mut state),
-            }
+        while let Some(turn) = self.turns.wait() {
+            self.take_turn(&mut self.state.lock(), turn);
         }
     }
 
-    /// As [`Self::run`], on a simulated disk.
+    /// Collects garbage and starts a sync, if one is needed.
+    fn take_turn(&self, state: &mut State, turn: Turn) {
+        let (Some(waiting), Some(wal)) = (self.prepare_sync(state), &mut state.wal) else { return };
+        if wal.needs_rewrite() {
+            self.turns.request();
+        }
+        if let Medium::Files(files) = &mut wal.medium {
+            self.start_sync(files, wal.end, waiting, turn);
+        }
+    }
+
+    /// Collects garbage and syncs a simulated disk, until the log is closed.
     async fn run_simulated(self: Arc<Self>, disk: MemoryDisk) {
         loop {
             let (waiting, end) = {
@@ -301,12 +316,16 @@ impl Inner {
         Some(std::mem::take(&mut state.waiting))
     }
 
-    /// The returned channel closes when the sync has ended and its waiters were notified.
-    fn start_sync(&self, files: &mut RaftLog<LogTypes>, end: u64, waiting: Vec<Waiting>) -> mpsc::Receiver<()> {
-        let (running, ended) = mpsc::channel();
-        let callback = self.callback(end, waiting, running);
+    /// `guard` is dropped when the sync has ended and its waiters were notified.
+    fn start_sync(
+        &self,
+        files: &mut RaftLog<LogTypes>,
+        end: u64,
+        waiting: Vec<Waiting>,
+        guard: impl Send + Sync + 'static,
+    ) {
+        let callback = self.callback(end, waiting, guard);
         drop(self.sync.unless_failed(|| files.flush(true, Some(callback))));
-        ended
     }
 
     /// Notifies all who wait for the sync up to `end`, and then drops `guard`. A callback that is dropped reports a failure.
