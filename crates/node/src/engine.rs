@@ -100,7 +100,7 @@ impl NodeEngine {
         for round in 0_u64.. {
             self.open_if_closed().await?;
             self.locked(move |this, open| this.update(open, round.is_multiple_of(ROUNDS_PER_SPACE_CHECK))).await?;
-            self.runtime.sleep(INTERVAL).await;
+            self.runtime.sleep(self.runtime.aligned(INTERVAL)).await;
         }
         Ok(())
     }

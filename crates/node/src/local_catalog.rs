@@ -205,7 +205,7 @@ impl LocalCatalog {
                 self.offer(cluster, Arc::new(catalog));
             }
             self.expire_announcements();
-            self.runtime.sleep(FETCH_INTERVAL).await;
+            self.runtime.sleep(self.runtime.aligned(FETCH_INTERVAL)).await;
         }
     }
 

@@ -102,7 +102,7 @@ impl Reclaimer {
     pub(crate) async fn run(self: Arc<Self>, catalog: watch::Receiver<Arc<CatalogView>>, metrics: Arc<Metrics>) {
         let (mut done, mut pause) = (HashMap::new(), PAUSE_MIN);
         loop {
-            self.runtime.sleep(pause).await;
+            self.runtime.sleep(self.runtime.aligned(pause)).await;
             let (view, began) = (Arc::clone(&catalog.borrow()), self.runtime.instant());
             view.deleted_groups().iter().for_each(|group| self.served.forget(group.id.0));
             let replicas = self.replicas.all();

@@ -462,9 +462,9 @@ impl Replica {
         self.group.is_elected()
     }
 
-    /// Waits for `interval`, and then until this replica is elected. Returns false if it stops instead.
+    /// Waits for about `interval`, and then until this replica is elected. Returns false if it stops instead.
     pub(crate) async fn next_turn_as_leader(&self, interval: Duration) -> bool {
-        if self.runtime.sleep_or_shutdown(interval).await {
+        if self.runtime.sleep_or_shutdown(self.runtime.aligned(interval)).await {
             return false;
         }
         let is_own = |now: &Leadership| now.leader.is_some_and(|(leader, _)| leader == self.group.spec().replica);

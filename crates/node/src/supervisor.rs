@@ -176,7 +176,7 @@ impl Supervisor {
     async fn account(&self) {
         let mut memory = ReplicaMemory::new(self.settings.shard, self.settings.memory.clone());
         let mut skipped_exports = 0;
-        while !self.runtime.sleep_or_shutdown(HEALTH_INTERVAL).await {
+        while !self.runtime.sleep_or_shutdown(self.runtime.aligned(HEALTH_INTERVAL)).await {
             let (view, replicas) = (self.catalog.view(), self.replicas.all());
             memory.adjust_caches();
             self.metrics.refusals.end_periods(self.runtime.instant());
@@ -222,7 +222,7 @@ impl Supervisor {
         let mut catalog = self.catalog.watch();
         tokio::select! {
             _ = catalog.wait_for(|newer| newer.version > view.version) => {}
-            _ = self.runtime.sleep_or_shutdown(HEALTH_INTERVAL) => {}
+            _ = self.runtime.sleep_or_shutdown(self.runtime.aligned(HEALTH_INTERVAL)) => {}
         }
     }
 

@@ -10,6 +10,7 @@ mod backoff;
 mod batcher;
 mod deferred_wakes;
 mod memory;
+mod periods;
 mod rounds;
 mod spill_directory;
 pub mod trace;
@@ -35,6 +36,7 @@ pub use backoff::Backoff;
 pub use batcher::{BatchItem, BatchLimits, Batcher, QueueFull};
 pub use deferred_wakes::{wake_deferred, with_deferred_wakes};
 pub use memory::{MemoryPressure, MemoryUse};
+use periods::align;
 pub use rounds::Rounds;
 pub use spill_directory::SpillDirectory;
 use trace::{Origin, Trace, TraceSink};
@@ -268,6 +270,12 @@ impl Runtime {
     /// Sleeps. To wait for a condition, use a channel instead.
     pub async fn sleep(&self, duration: Duration) {
         tokio::time::sleep(duration).await;
+    }
+
+    /// The pause of a periodic task: about `interval`, up to a moment at which other such tasks wake too. Waking a thread
+    /// costs more than most of them do, and a node has several for each replica.
+    pub fn aligned(&self, interval: Duration) -> Duration {
+        align(Duration::from_nanos(self.now_nanos()), interval)
     }
 
     /// Spawns a task with the given name.

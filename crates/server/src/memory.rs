@@ -98,7 +98,7 @@ pub(crate) fn start_measuring(
     };
     measure();
     runtime.spawn(TaskKind::Request, "measure-memory", async move {
-        while !stopping.sleep_or_shutdown(MEASURE_INTERVAL).await {
+        while !stopping.sleep_or_shutdown(stopping.aligned(MEASURE_INTERVAL)).await {
             measure();
         }
     });

@@ -135,7 +135,9 @@ impl Group {
                 self.report(self.raft().trigger().purge_log(index).await.map_err(stopped));
             }
             let interval = if now() < applied_at + REST_INTERVAL { BUSY_INTERVAL } else { REST_INTERVAL };
-            let _ = tokio::time::timeout(interval, self.inner.snapshot_policy.changed.notified()).await;
+            let _ =
+                tokio::time::timeout(self.runtime().aligned(interval), self.inner.snapshot_policy.changed.notified())
+                    .await;
         }
     }
 

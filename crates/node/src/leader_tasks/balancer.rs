@@ -49,7 +49,7 @@ impl LeaderBalancer {
     pub(crate) async fn run(mut self) {
         let runtime = self.replica.runtime().clone();
         let tick = (self.backoff.shortest / CHECKS_PER_WAIT).max(Duration::from_millis(10));
-        while !runtime.sleep_or_shutdown(tick).await {
+        while !runtime.sleep_or_shutdown(runtime.aligned(tick)).await {
             let group = self.replica.group();
             let ready =
                 self.replica.leads().then(|| self.successor()).flatten().filter(|(to, _)| group.is_caught_up(*to));

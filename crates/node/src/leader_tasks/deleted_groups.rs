@@ -37,7 +37,7 @@ pub(crate) fn start(runtime: &Runtime, replicas: Arc<Replicas>, mut catalog: wat
             if !has_worked {
                 tokio::select! {
                     Ok(()) = catalog.changed() => {}
-                    () = own.sleep(IDLE_PAUSE) => {}
+                    () = own.sleep(own.aligned(IDLE_PAUSE)) => {}
                 }
             }
         }

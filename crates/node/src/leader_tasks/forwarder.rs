@@ -141,7 +141,7 @@ impl Forwarder {
                 biased;
                 Some((target, acknowledged)) = in_flight.next() => queues.complete(target, &acknowledged),
                 () = self.wake.notified() => {}
-                () = self.runtime.sleep(POLL_INTERVAL) => {}
+                () = self.runtime.sleep(self.runtime.aligned(POLL_INTERVAL)) => {}
             }
             // Other shards may be about to apply, and their events then share the next requests.
             tokio::task::yield_now().await;

@@ -83,7 +83,7 @@ impl CatchUpCheck {
     pub(crate) async fn run(self) {
         let early_until = self.runtime.instant() + EARLY_PERIOD;
         let interval = || if self.runtime.instant() < early_until { EARLY_INTERVAL } else { INTERVAL };
-        while !self.runtime.sleep_or_shutdown(interval()).await {
+        while !self.runtime.sleep_or_shutdown(self.runtime.aligned(interval())).await {
             let replicas = self.shards.replicas.all();
             let behind = replicas.iter().filter(|replica| !replica.has_caught_up());
             // A replica that fails the check is checked again.

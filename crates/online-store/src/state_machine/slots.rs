@@ -10,6 +10,7 @@ use granary_types::{Epoch, Slot};
 pub(crate) struct Slots {
     /// Indexed by slot; 0 for a slot that is not owned, because epochs start at 1.
     epochs: Vec<u64>,
+    count: usize,
 }
 
 impl Slots {
@@ -25,6 +26,7 @@ impl Slots {
             self.epochs.resize(index + 1, 0);
         }
         if self.epochs[index] == 0 {
+            self.count += usize::from(epoch.0 > 0);
             self.epochs[index] = epoch.0;
         }
     }
@@ -38,7 +40,7 @@ impl Slots {
 
     /// The number of owned slots.
     pub(crate) fn count(&self) -> usize {
-        self.epochs.iter().filter(|epoch| **epoch > 0).count()
+        self.count
     }
 
     pub(crate) fn to_wire(&self) -> Vec<wire::OwnedSlots> {
