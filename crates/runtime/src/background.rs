@@ -19,8 +19,10 @@ use crate::deferred_wakes::wake_before_park;
 /// with the process's priority. That is enough to commit writes while reads take all they can.
 const NICENESS: i32 = 5;
 
-/// The background threads of a process: a pool that shares all work, and as many single threads that keep their tasks,
-/// one for each processor.
+/// Only the Raft groups of one thread share messages and syncs, and they do less than half of a node's work.
+const PROCESSORS_PER_SINGLE_THREAD: usize = 2;
+
+/// The background threads of a process: a pool that shares all work, and single threads that keep their tasks.
 #[derive(Debug)]
 pub struct Background {
     shared: Runtime,
@@ -35,7 +37,7 @@ impl Background {
     pub fn start() -> io::Result<Self> {
         let shared =
             background_runtime(Builder::new_multi_thread().thread_name("background").on_thread_park(wake_before_park))?;
-        let count = thread::available_parallelism().map_or(1, usize::from);
+        let count = thread::available_parallelism().map_or(1, usize::from).div_ceil(PROCESSORS_PER_SINGLE_THREAD);
         let single = (0..count).map(|_| SingleThread::start()).collect::<Result<_, _>>()?;
         Ok(Self { shared, single })
     }

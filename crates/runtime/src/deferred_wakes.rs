@@ -31,6 +31,7 @@ thread_local! {
 struct Deferred {
     wakers: Mutex<Vec<Waker>>,
     has_wakers: Notify,
+    has_woken: Notify,
 }
 
 impl Deferred {
@@ -46,6 +47,9 @@ impl Deferred {
 
     fn wake_all(&self) {
         let wakers = std::mem::take(&mut *self.wakers.lock());
+        if !wakers.is_empty() {
+            self.has_woken.notify_waiters();
+        }
         wakers.into_iter().for_each(Waker::wake);
     }
 
@@ -53,11 +57,19 @@ impl Deferred {
     async fn limit_delays(self: Arc<Self>) {
         loop {
             self.has_wakers.notified().await;
-            let (deadline, mut count) = (Instant::now() + DELAY_MAX, 0);
-            while std::mem::replace(&mut count, self.wakers.lock().len()) < count && Instant::now() < deadline {
-                sleep(QUIET_TIME).await;
+            // A timer that is left would wake the thread after it has parked.
+            tokio::select! {
+                biased;
+                () = self.has_woken.notified() => {}
+                () = self.wait_until_quiet() => self.wake_all(),
             }
-            self.wake_all();
+        }
+    }
+
+    async fn wait_until_quiet(&self) {
+        let (deadline, mut count) = (Instant::now() + DELAY_MAX, 0);
+        while std::mem::replace(&mut count, self.wakers.lock().len()) < count && Instant::now() < deadline {
+            sleep(QUIET_TIME).await;
         }
     }
 }
