@@ -22,7 +22,7 @@ use granary_proto::internal::{
 };
 use granary_proto::{DESCRIPTORS, MESSAGE_LEN_MAX};
 use granary_quotas::Ledger;
-use granary_runtime::{FINISH_TIMEOUT, Runtime, TaskKind};
+use granary_runtime::{FINISH_TIMEOUT, Rounds, Runtime, TaskKind};
 use granary_tls::Listener;
 use granary_transport::{ClusterCheck, OwnCluster, SameCluster, Services};
 use granary_types::{ClusterId, NodeId, ShardId};
@@ -445,6 +445,7 @@ impl Start {
             seal_permits: Arc::new(Semaphore::new(CONCURRENT_SEALS)),
             sweep_turn: Arc::new(Semaphore::new(1)),
             queued_bytes: Arc::new(Semaphore::new(settings.queued_bytes_max)),
+            rounds: Arc::new(Rounds::new(Semaphore::MAX_PERMITS)),
             settings: Settings::clone(&settings),
             cluster: self.cluster,
             node: self.node,

@@ -24,7 +24,7 @@ use granary_consensus::{
 };
 use granary_online_store::{PinnedSnapshot, ShardStore};
 use granary_proto::internal::{self, shard_command::Command};
-use granary_runtime::{MemoryPressure, Runtime, TaskKind};
+use granary_runtime::{MemoryPressure, Rounds, Runtime, TaskKind};
 use granary_types::mutants::{Mutant, is_planted};
 use granary_types::{Error, ErrorKind, FeatureGroupId, FeatureOrdinal, NodeId, ShardId, StreamId};
 use parking_lot::Mutex;
@@ -118,6 +118,8 @@ pub(crate) struct ReplicaContext {
     pub(crate) consensus: granary_consensus::Settings,
     /// The budget for writes that are queued at the leaders of this node.
     pub(crate) queued_bytes: Arc<Semaphore>,
+    /// The rounds in which those leaders propose their writes.
+    pub(crate) rounds: Arc<Rounds>,
 }
 
 /// A running replica.
@@ -167,7 +169,7 @@ impl Replica {
             Group::start_with_log(Some(context.logs), context.spec, context.consensus, machine, peers, runtime.clone())
                 .await?;
         let store = Arc::clone(&context.store);
-        let queue = WriteQueue::new(group.background(), group.clone(), store, settings, context.queued_bytes, metrics);
+        let queue = WriteQueue::new(group.clone(), store, settings, context.queued_bytes, context.rounds, metrics);
         let replica = Arc::new(Self {
             shard,
             stream: context.stream,

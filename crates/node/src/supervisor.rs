@@ -20,7 +20,7 @@ use futures::future::join_all;
 use granary_catalog::{CatalogView, RaftGroup};
 use granary_consensus::{ConsensusService, GroupSpec, Member, PeerPool, SharedLog};
 use granary_online_store::{CheckpointerThread, Progress, ShardStore};
-use granary_runtime::{Runtime, TaskKind};
+use granary_runtime::{Rounds, Runtime, TaskKind};
 use granary_types::mutants::{Mutant, is_planted};
 use granary_types::{ClusterId, NodeId, ReplicaId, ShardId, with_causes};
 use parking_lot::Mutex;
@@ -122,6 +122,7 @@ pub(crate) struct Supervisor {
     pub(crate) metrics: Arc<Metrics>,
     /// The budget for writes that are queued at the leaders of this node.
     pub(crate) queued_bytes: Arc<Semaphore>,
+    pub(crate) rounds: Arc<Rounds>,
     pub(crate) seal_permits: Arc<Semaphore>,
     pub(crate) sweep_turn: Arc<Semaphore>,
 }
@@ -326,6 +327,7 @@ impl Supervisor {
                 ..memory::log_share(&self.settings.consensus, replicas)
             },
             queued_bytes: Arc::clone(&self.queued_bytes),
+            rounds: Arc::clone(&self.rounds),
         };
         let started = self.start_or_fetch(context, &members).await;
         if started.is_err() {

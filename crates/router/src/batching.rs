@@ -2,6 +2,7 @@
 
 pub(crate) mod merged_reads;
 pub(crate) mod read_batcher;
+pub(crate) mod response_times;
 pub(crate) mod write_batcher;
 
 use granary_proto::MESSAGE_LEN_MAX;

@@ -10,7 +10,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::pin::pin;
-use std::time::Duration;
 
 use granary_catalog::CatalogView;
 use granary_proto::internal::{LeaderVote, ReadShardsRequest};
@@ -22,8 +21,6 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::destination::Destination;
 
-/// Longer than nearly all requested votes take to arrive.
-pub(crate) const VOTES_TIMEOUT: Duration = Duration::from_millis(10);
 /// After votes did not confirm a leader, leaders ask the majority themselves for this many ticks of [`LogicalTime`].
 /// Otherwise all reads would wait for a node that hangs, and be sent twice if a node is cut off from its leader.
 const PAUSE: u64 = 200;
@@ -225,6 +222,8 @@ impl PiggybackedLeaderCheck {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
 
     const OWN: u32 = 1;
@@ -248,7 +247,7 @@ mod tests {
     }
 
     async fn status(check: &PiggybackedLeaderCheck, read_under: &LeaderVote, began: LogicalTime) -> LeaderStatus {
-        check.check(read_under, began, granary_runtime::Runtime::system().instant() + VOTES_TIMEOUT).await
+        check.check(read_under, began, granary_runtime::Runtime::system().instant() + Duration::from_millis(10)).await
     }
 
     #[tokio::test]

@@ -76,6 +76,7 @@ pub use write::{DeleteCommand, PutCommand, WriteAck};
 
 use admission::Admission;
 use batching::read_batcher::ReadBatcher;
+use batching::response_times::ResponseTimes;
 use batching::write_batcher::{WriteBatcher, WriteRounds};
 use destination::Destination;
 use leader_check::PiggybackedLeaderCheck;
@@ -138,6 +139,7 @@ impl Router {
             admission: Admission::new(settings.requests_in_flight_max),
             shedder: LoadShedder::new(settings.requests_in_flight_max, settings.overload_latency, runtime.instant()),
             write_rounds: WriteRounds::default(),
+            response_times: ResponseTimes::default(),
             planned_services: read::computed::PlanCache::default(),
             log_queue: serving_log::LogQueue::default(),
             catalog_sync: CatalogSync::new(&runtime, catalog.clone()),
@@ -246,6 +248,7 @@ pub(crate) struct Context {
     admission: Admission,
     shedder: LoadShedder,
     write_rounds: WriteRounds,
+    response_times: ResponseTimes,
     pub(crate) planned_services: read::computed::PlanCache,
     log_queue: serving_log::LogQueue,
 }

@@ -17,7 +17,6 @@ use std::time::Duration;
 use futures::future::BoxFuture;
 use parking_lot::Mutex;
 use tokio::task::yield_now;
-use tokio::time::timeout;
 
 use crate::rounds::RoundPermit;
 use crate::{Rounds, Runtime, TaskKind};
@@ -33,9 +32,6 @@ pub struct BatchLimits {
     pub max_items: usize,
     /// The total weight of the items in one request. A single heavier item is sent alone.
     pub max_weight: usize,
-    /// After this time a request no longer counts as in flight, so that the next one is sent: its node may never
-    /// answer, and other nodes would.
-    pub stall_timeout: Option<Duration>,
     /// How many times a task yields before it sends a request, so that items that are ready on the same thread join the
     /// batch. On an idle thread this takes microseconds.
     pub yields_before_send: u32,
@@ -168,15 +164,7 @@ impl<T: BatchItem> Batcher<T> {
         self.0.runtime.spawn(TaskKind::Request, self.0.task, async move {
             let shared = Arc::clone(&slot.batcher.0);
             while let Some(batch) = slot.next_batch().await {
-                let mut sending = (shared.send)(batch);
-                let Some(stall_timeout) = shared.limits.stall_timeout else {
-                    sending.await;
-                    continue;
-                };
-                if timeout(stall_timeout, &mut sending).await.is_err() {
-                    slot.release();
-                    return sending.await;
-                }
+                (shared.send)(batch).await;
             }
             slot.release();
         });
@@ -199,7 +187,7 @@ impl<T: BatchItem> InFlightSlot<T> {
             shared.queue.lock().request_time = permit.elapsed();
         }
         if let Some(rounds) = (shared.rounds)() {
-            let previous = shared.queue.lock().request_time;
+            let previous = Some(shared.queue.lock()).filter(|queue| !queue.items.is_empty())?.request_time;
             self.permit = Some(rounds.join(previous).await);
         }
         for _ in 0..shared.limits.yields_before_send {
@@ -266,14 +254,8 @@ mod tests {
 
     use super::*;
 
-    const LIMITS: BatchLimits = BatchLimits {
-        max_queued: 100,
-        max_in_flight: 2,
-        max_items: 10,
-        max_weight: 1_000,
-        stall_timeout: None,
-        yields_before_send: 1,
-    };
+    const LIMITS: BatchLimits =
+        BatchLimits { max_queued: 100, max_in_flight: 2, max_items: 10, max_weight: 1_000, yields_before_send: 1 };
 
     const ABANDONED: u32 = u32::MAX;
 
@@ -312,16 +294,6 @@ mod tests {
         assert_eq!(batches.recv().await, Some((3..13).collect()), "no more than a request may have");
         responses.add_permits(2);
         assert_eq!(batches.recv().await, Some((13..20).collect()));
-    }
-
-    #[tokio::test]
-    async fn a_request_that_stalls_does_not_hold_up_the_next() {
-        let limits = BatchLimits { max_in_flight: 1, stall_timeout: Some(Duration::from_millis(1)), ..LIMITS };
-        let (batcher, mut batches, _responses) = batcher(limits);
-        for item in 0..3 {
-            submit(&batcher, [item]);
-            assert_eq!(batches.recv().await, Some(vec![item]));
-        }
     }
 
     #[tokio::test]

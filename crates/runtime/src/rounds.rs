@@ -4,14 +4,18 @@
 //! four entries would drift apart, and each would get its own messages and its own sync at three nodes. In a round, the four
 //! entries share these messages and syncs, and writes that arrive during the round make the next entries larger (ADR 38).
 //!
-//! A request waits only for a round with many writes, for one round at most, and never longer than [`ROUND_TIME_MAX`].
+//! A request waits only for a round with many writes, and for one round at most. If requests have waited, the next rounds
+//! start after a pause, in which the callers of the last round can join them. Otherwise these two sets of callers would take
+//! turns, each with entries of half the size.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
-use tokio::time::{Instant, timeout_at};
+use tokio::time::{Instant, sleep_until, timeout_at};
+
+use crate::Median;
 
 /// A round with fewer writes delays no request, because the node is not busy.
 const BUSY_WRITES: usize = 16;
@@ -19,9 +23,11 @@ const BUSY_WRITES: usize = 16;
 const JOIN_TIME_MIN: Duration = Duration::from_millis(1);
 /// A round ends after twice the median time of a request, within these limits, even if some of its requests have no response.
 const ROUND_TIME_MIN: Duration = Duration::from_millis(2);
-const ROUND_TIME_MAX: Duration = Duration::from_millis(50);
-/// Each request moves the estimate of the median by this factor.
-const MEDIAN_STEP: f64 = 1.05;
+const ROUND_TIME_MAX: Duration = Duration::from_millis(400);
+/// The pause before a round is this part of the median time of a request.
+const PAUSE_DIVISOR: u32 = 2;
+/// Callers that a pause has brought together wait no more. So pauses go on for this many rounds after a request has waited.
+const PAUSES_AFTER_WAIT: u32 = 8;
 
 /// The rounds of the requests to one node, which several [`Batcher`](crate::Batcher)s share.
 #[derive(Debug)]
@@ -46,6 +52,10 @@ impl Rounds {
         match deadline {
             Some(deadline) => _ = timeout_at(deadline, round_ended).await,
             None => drop(round_ended),
+        }
+        let start = self.state.lock().next_start(Instant::now());
+        if let Some(start) = start {
+            sleep_until(start).await;
         }
         let in_flight = Arc::clone(&self.in_flight).acquire_owned().await.expect("the semaphore is never closed");
         let joined = Instant::now();
@@ -96,17 +106,22 @@ struct State {
     pending: usize,
     /// The writes in all requests of the round.
     writes: usize,
-    /// An estimate of the median time of a request. A mean would follow a single slow shard.
-    median: Duration,
+    /// How many rounds, with this one, are followed by a pause.
+    pauses: u32,
+    /// When the next round starts, once its pause has begun.
+    next_start: Option<Instant>,
+    /// The time of a request.
+    median: Median,
 }
 
 impl State {
     fn new(now: Instant) -> Self {
-        Self { round: 0, started: now, deadline: now, pending: 0, writes: 0, median: ROUND_TIME_MIN }
+        let median = Median::new(ROUND_TIME_MIN, ROUND_TIME_MIN / 2..=ROUND_TIME_MAX);
+        Self { round: 0, started: now, deadline: now, pending: 0, writes: 0, pauses: 0, next_start: None, median }
     }
 
     fn round_time(&self) -> Duration {
-        (2 * self.median).clamp(ROUND_TIME_MIN, ROUND_TIME_MAX)
+        (2 * self.median.get()).clamp(ROUND_TIME_MIN, ROUND_TIME_MAX)
     }
 
     fn has_ended(&self, now: Instant) -> bool {
@@ -114,9 +129,21 @@ impl State {
     }
 
     /// If a new request has to wait for the end of the round, returns when the round ends at the latest.
-    fn must_wait_until(&self, now: Instant) -> Option<Instant> {
-        let is_open = self.writes < BUSY_WRITES || now < self.started + (self.median / 8).max(JOIN_TIME_MIN);
-        (!is_open && !self.has_ended(now)).then_some(self.deadline)
+    fn must_wait_until(&mut self, now: Instant) -> Option<Instant> {
+        let is_open = self.writes < BUSY_WRITES || now < self.started + (self.median.get() / 8).max(JOIN_TIME_MIN);
+        let must_wait = !is_open && !self.has_ended(now);
+        if must_wait {
+            self.pauses = PAUSES_AFTER_WAIT;
+        }
+        must_wait.then_some(self.deadline)
+    }
+
+    /// When the pause before the next round ends, if there is one. The first request after the round begins that pause.
+    fn next_start(&mut self, now: Instant) -> Option<Instant> {
+        let pauses = self.pauses > 0 && self.writes >= BUSY_WRITES && self.has_ended(now);
+        pauses
+            .then(|| *self.next_start.get_or_insert(now + self.median.get() / PAUSE_DIVISOR))
+            .filter(|start| *start > now)
     }
 
     /// Adds a request to the round, or starts the next round with it. Returns the round, unless the request's shard is slow.
@@ -126,7 +153,13 @@ impl State {
         }
         if self.has_ended(now) {
             let (round, deadline) = (self.round + 1, now + self.round_time());
-            *self = Self { round, deadline, median: self.median, ..Self::new(now) };
+            *self = Self {
+                round,
+                deadline,
+                pauses: self.pauses.saturating_sub(1),
+                median: self.median.clone(),
+                ..Self::new(now)
+            };
         }
         self.pending += 1;
         Some(self.round)
@@ -141,8 +174,7 @@ impl State {
     /// Records the end of a request, with its time if it was sent. Returns whether that ends the round.
     fn leave(&mut self, round: Option<u64>, took: Option<Duration>) -> bool {
         if let Some(took) = took {
-            let factor = if took > self.median { MEDIAN_STEP } else { MEDIAN_STEP.recip() };
-            self.median = self.median.mul_f64(factor).clamp(ROUND_TIME_MIN / 2, ROUND_TIME_MAX);
+            self.median.observe(took);
         }
         if round != Some(self.round) {
             return false;
@@ -165,7 +197,7 @@ mod tests {
     /// A round with one request, at a node whose requests take 8 ms.
     fn round_with(writes: usize) -> (State, Option<u64>, Instant) {
         let start = Instant::now();
-        let mut state = State { median: 8 * MS, ..State::new(start) };
+        let mut state = State { median: Median::new(8 * MS, MS..=ROUND_TIME_MAX), ..State::new(start) };
         assert_eq!(state.must_wait_until(start), None, "a lone request waits for nothing");
         let round = state.join(start, 8 * MS);
         state.add_writes(round, writes);
@@ -174,7 +206,7 @@ mod tests {
 
     #[test]
     fn a_round_with_few_writes_delays_no_request() {
-        let (state, _, start) = round_with(15);
+        let (mut state, _, start) = round_with(15);
         assert_eq!(state.must_wait_until(start + 4 * MS), None);
     }
 
@@ -187,6 +219,22 @@ mod tests {
         assert_eq!(state.must_wait_until(start + 4 * MS), Some(start + 16 * MS));
         assert!(state.leave(round, Some(4 * MS)));
         assert_eq!(state.must_wait_until(start + 5 * MS), None);
+    }
+
+    #[test]
+    fn rounds_pause_only_after_requests_have_waited() {
+        let (mut state, round, start) = round_with(100);
+        assert!(state.leave(round, None));
+        assert_eq!(state.next_start(start + 8 * MS), None, "one caller with batches has nobody to wait for");
+        let (mut state, round, start) = round_with(100);
+        assert!(state.must_wait_until(start + 4 * MS).is_some() && state.leave(round, None));
+        assert_eq!([8, 10].map(|ms| state.next_start(start + ms * MS)), [Some(start + 12 * MS); 2]);
+        let pauses = |_: &u32| {
+            let round = state.join(start + 12 * MS, 8 * MS);
+            state.add_writes(round, 100);
+            state.leave(round, None) && state.next_start(start + 20 * MS).is_some()
+        };
+        assert_eq!((0..100).take_while(pauses).count(), 7, "the pauses end if nobody waits any more");
     }
 
     #[test]
@@ -210,7 +258,7 @@ mod tests {
             state.round_time()
         };
         assert!((9 * MS..12 * MS).contains(&round_time_after([5, 5, 5, 3_000])));
-        assert_eq!(round_time_after([3_000; 4]), 50 * MS);
+        assert_eq!(round_time_after([3_000; 4]), 400 * MS);
     }
 
     #[tokio::test]
@@ -224,6 +272,8 @@ mod tests {
         let (mut first, mut second) = (pin!(join()), pin!(join()));
         assert!(poll!(&mut first).is_pending() && poll!(&mut second).is_pending());
         drop(permit);
-        assert!(poll!(first).is_ready() && poll!(second).is_ready());
+        let both = tokio::time::timeout(Duration::from_secs(60), futures::future::join(first, second));
+        let (first, second) = both.await.expect("neither waits for the deadline of the round");
+        assert_eq!((first.round, second.round), (Some(2), Some(2)));
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A [`Batcher`] takes the queued writes, which are stamped with the leader's clock and proposed as one entry. An entry
 //! costs every replica much the same, however many writes it has, so the batcher waits for more writes while entries
-//! are in flight, but never for time to pass. The queue is bounded in items and bytes. A write beyond the bound is
+//! are in flight. The entries of a busy node's shards start together, in [`Rounds`]. The queue is bounded in items and bytes. A write beyond the bound is
 //! refused as overloaded, without any effect.
 //!
 //! Bulk writes have a batcher of their own, so that a put does not queue behind them, and must pass `bulk_admission.rs`.
@@ -16,7 +16,7 @@ use granary_consensus::{Group, ProposeError};
 use granary_online_store::{Pressure, ShardStore, check_piece};
 use granary_proto::internal::{self, refused_writes::Cause, shard_command::Command, write_outcome::Status};
 use granary_proto::v12;
-use granary_runtime::{BatchItem, BatchLimits, Batcher, MemoryPressure, MemoryUse, QueueFull, Runtime};
+use granary_runtime::{BatchItem, BatchLimits, Batcher, MemoryPressure, MemoryUse, QueueFull, Rounds, Runtime};
 use granary_types::{Error, ErrorKind, NodeId, ShardId};
 use parking_lot::Mutex;
 use prost::Message;
@@ -89,22 +89,21 @@ pub struct WriteQueue {
 }
 
 impl WriteQueue {
-    /// Creates an empty queue. `bytes` is the budget that the queues of all replicas of the node share.
+    /// Creates an empty queue. The queues of all replicas of the node share the budget `bytes`, and the `rounds`.
     pub(crate) fn new(
-        runtime: &Runtime,
         group: Group,
         store: Arc<ShardStore>,
         settings: &Settings,
         bytes: Arc<Semaphore>,
+        rounds: Arc<Rounds>,
         metrics: Arc<Metrics>,
     ) -> Self {
-        let shard = group.spec().group;
+        let (shard, runtime) = (group.spec().group, group.background().clone());
         let limits = BatchLimits {
             max_queued: settings.queued_writes_max,
             max_in_flight: settings.entries_in_flight_max,
             max_items: usize::MAX,
             max_weight: settings.entry_bytes_max,
-            stall_timeout: None,
             yields_before_send: 0,
         };
         let memory = settings.memory.clone();
@@ -119,10 +118,15 @@ impl WriteQueue {
             shortage: Mutex::default(),
         };
         let committer = Arc::new(committer);
-        let [batcher, bulk_batcher] = [Arc::clone(&committer), Arc::clone(&committer)].map(|committer| {
-            Batcher::new(runtime.clone(), "group-commit", limits, move |batch| {
-                Box::pin(Arc::clone(&committer).commit(batch))
-            })
+        let [batcher, bulk_batcher] = [Some(rounds), None].map(|rounds| {
+            let committer = Arc::clone(&committer);
+            Batcher::in_rounds(
+                runtime.clone(),
+                "group-commit",
+                limits,
+                move || rounds.clone(),
+                move |batch| Box::pin(Arc::clone(&committer).commit(batch)),
+            )
         });
         Self {
             batcher,

@@ -9,13 +9,12 @@
 
 use std::mem::take;
 use std::sync::Arc;
-use std::time::Duration;
 
 use granary_proto::internal::shard_read_response::Result as Response;
 use granary_proto::internal::{
     LeaderVote, ReadLevel, ReadShardsRequest, ReadShardsResponse, ReadTimes, ShardReadRequest, ShardRows,
 };
-use granary_runtime::{BatchItem, BatchLimits, Batcher, QueueFull, trace};
+use granary_runtime::{BatchItem, BatchLimits, Batcher, QueueFull, TaskKind, trace};
 use granary_shard_client::{Deadline, ReplicaCallError, ReplicaPolicy, ShardCallError, not_leader};
 use granary_transport::{Channel, methods};
 use granary_types::{Error, ErrorKind, NodeId, ShardId};
@@ -23,16 +22,17 @@ use tokio::sync::oneshot;
 
 use crate::batching::merged_reads::{AppliedRow, KeysToRead, MergedReads};
 use crate::destination::Destination;
-use crate::leader_check::{LeaderStatus, LogicalTime, VOTES_TIMEOUT};
+use crate::leader_check::{LeaderStatus, LogicalTime};
 use crate::{Consistency, Context, Router};
 
-/// Longer than nearly all reads take. The next request does not wait longer for one whose node does not respond.
-const STALL_TIMEOUT: Duration = Duration::from_millis(5);
 /// Enough for the reads that are ready on the same thread to join a batch.
 const YIELDS_BEFORE_SEND: u32 = 3;
 
 /// A row for each key. `None` for the keys of a shard that must be read from [`Destination::Shard`].
 pub(crate) type ReadResult = Result<Vec<Option<AppliedRow>>, ShardCallError>;
+
+/// Dropped when a request of a batcher has its response.
+type InFlight = Option<oneshot::Sender<()>>;
 
 /// A read that is sent in a batch.
 pub(crate) struct PendingRead {
@@ -60,13 +60,11 @@ impl ReadBatcher {
             max_in_flight: settings.shared_reads_in_flight_max,
             max_items: settings.shared_read_keys_max,
             max_weight: settings.shared_read_keys_max,
-            stall_timeout: Some(STALL_TIMEOUT),
             yields_before_send: YIELDS_BEFORE_SEND,
         };
         let sender = Arc::new(Sender { context: Arc::clone(context), destination, consistency });
-        Self(Batcher::new(context.runtime.clone(), "router-read", limits, move |mut batch: Vec<PendingRead>| {
-            let traces = trace::batch(batch.iter_mut().map(|read| &mut read.queued));
-            Box::pin(traces.scope(Arc::clone(&sender).send_batch(batch)))
+        Self(Batcher::new(context.runtime.clone(), "router-read", limits, move |batch| {
+            Box::pin(Arc::clone(&sender).send_until_response(batch))
         }))
     }
 }
@@ -86,7 +84,7 @@ impl Router {
         if !can_be_batched || keys > self.context.settings.shared_read_keys_max / 2 {
             let sender = Sender { context: Arc::clone(&self.context), destination, consistency: consistency.clone() };
             // Boxed: the future of a call is large, and most reads do not need one.
-            return Box::pin(sender.send(&[read], deadline)).await;
+            return Box::pin(sender.send(&[read], deadline, None)).await;
         }
         let (sender, result) = oneshot::channel();
         let pending = PendingRead { read, deadline, result: sender, queued: trace::span("router.queue") };
@@ -108,13 +106,28 @@ struct Sender {
 }
 
 impl Sender {
+    /// Returns when the next request may be sent: the node has responded, or is late and may never respond. The reads then go on
+    /// in a task of their own. They may wait for votes, which in turn may wait for that next request.
+    async fn send_until_response(self: Arc<Self>, mut batch: Vec<PendingRead>) {
+        let (context, (in_flight, responded)) = (Arc::clone(&self.context), oneshot::channel());
+        let traces = trace::batch(batch.iter_mut().map(|read| &mut read.queued));
+        let mut reads = Box::pin(traces.scope(self.send_batch(batch, Some(in_flight))));
+        tokio::select! {
+            biased;
+            () = &mut reads => {}
+            _ = tokio::time::timeout(context.response_times.late_after(), responded) => {
+                context.runtime.spawn(TaskKind::Request, "router-read", reads);
+            }
+        }
+    }
+
     /// Sends a batch in one request, and gives each read its rows. Its caller may have stopped waiting by then.
-    async fn send_batch(self: Arc<Self>, batch: Vec<PendingRead>) {
+    async fn send_batch(self: Arc<Self>, batch: Vec<PendingRead>, in_flight: InFlight) {
         let Some(deadline) = batch.iter().map(|read| read.deadline).max() else {
             return self.context.leader_check.cancel_reads(self.destination);
         };
         let (reads, callers): (Vec<_>, Vec<_>) = batch.into_iter().map(|it| (it.read, it.result)).unzip();
-        match self.send(&reads, deadline).await {
+        match self.send(&reads, deadline, in_flight).await {
             Ok(rows) => {
                 let mut rows = rows.into_iter();
                 for (read, caller) in reads.iter().zip(callers) {
@@ -124,18 +137,18 @@ impl Sender {
             // A single one of the reads may be too large, and the others must not fail because of it.
             Err(failed) if failed.error == ReplicaCallError::TooLarge && reads.len() > 1 => {
                 for (read, caller) in reads.into_iter().zip(callers) {
-                    drop(caller.send(Box::pin(self.send(&[read], deadline)).await));
+                    drop(caller.send(Box::pin(self.send(&[read], deadline, None)).await));
                 }
             }
             Err(failed) => callers.into_iter().for_each(|caller| drop(caller.send(Err(failed.clone())))),
         }
     }
 
-    async fn send(&self, reads: &[KeysToRead], deadline: Deadline) -> ReadResult {
+    async fn send(&self, reads: &[KeysToRead], deadline: Deadline, in_flight: InFlight) -> ReadResult {
         let MergedReads { parts, began, places } = MergedReads::of(&self.consistency, reads);
         self.context.metrics.read_keys.observe(parts.iter().map(|part| part.keys.len()).sum::<usize>() as f64);
         let responses = match self.destination {
-            Destination::Node(node) => self.read_node(node, parts, &began, deadline).await?,
+            Destination::Node(node) => self.read_node(node, parts, &began, deadline, in_flight).await?,
             Destination::Shard(_) => vec![Some(Box::pin(read_shard(&self.context, &parts[0], deadline)).await?)],
         };
         Ok(places.rows(responses))
@@ -148,6 +161,7 @@ impl Sender {
         parts: Vec<ShardReadRequest>,
         began: &[Option<LogicalTime>],
         deadline: Deadline,
+        in_flight: InFlight,
     ) -> Result<Vec<Option<ShardRows>>, ShardCallError> {
         let (leader_check, mut request) =
             (&self.context.leader_check, ReadShardsRequest { parts, ..Default::default() });
@@ -156,6 +170,7 @@ impl Sender {
         }
         let sent = leader_check.prepare_request(&self.context.view(), node, &mut request, began);
         let (mut responses, votes) = self.call_node(node, &request, deadline).await?;
+        drop(in_flight);
         leader_check.record_votes(sent, &votes);
         let unconfirmed = self.discard_unconfirmed(&mut responses, began).await;
         if !unconfirmed.is_empty() {
@@ -175,8 +190,9 @@ impl Sender {
         responses: &mut [Option<ShardRows>],
         began: &[Option<LogicalTime>],
     ) -> Vec<usize> {
-        let (deadline, mut unconfirmed) = (self.context.runtime.instant() + VOTES_TIMEOUT, Vec::new());
-        let mut span = None;
+        // The request that asks for the votes may itself wait for a response.
+        let deadline = self.context.runtime.instant() + 2 * self.context.response_times.late_after();
+        let (mut unconfirmed, mut span) = (Vec::new(), None);
         for (index, (response, began)) in responses.iter_mut().zip(began).enumerate() {
             let Some((vote, began)) = response.as_ref().and_then(|rows| rows.read_under.as_ref()).zip(*began) else {
                 continue;
@@ -198,11 +214,13 @@ impl Sender {
     ) -> Result<(Vec<Option<ShardRows>>, Vec<LeaderVote>), ShardCallError> {
         let (replicas, policy) = (&self.context.replicas, self.consistency.policy());
         let shards = request.parts.iter().map(|part| ShardId(part.shard));
+        let sent = self.context.runtime.instant();
         let response =
             replicas.call_node(node, shards, policy, deadline, |channel| read_parts(channel, request)).await?;
         let Some(ReadShardsResponse { parts, votes, .. }) = response else {
             return Ok((vec![None; request.parts.len()], Vec::new()));
         };
+        self.context.response_times.observe(sent.elapsed());
         let rows = request.parts.iter().zip(parts).map(|(part, response)| {
             let rows = response.result.map(|result| rows_of(part, result)).transpose();
             if policy == ReplicaPolicy::Leader && !matches!(rows, Ok(Some(_))) {

@@ -116,7 +116,6 @@ impl WriteBatcher {
             max_in_flight: if shards < MANY_SHARDS { settings.batches_in_flight_max } else { 1 },
             max_items: settings.batch_writes_max,
             max_weight: settings.batch_bytes_max,
-            stall_timeout: None,
             yields_before_send: 0,
         };
         let bytes_max = settings.queued_bytes_max / shards.div_ceil(FULL_QUEUES).min(QUEUE_DIVISOR_MAX);
