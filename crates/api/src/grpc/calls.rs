@@ -23,6 +23,7 @@ use granary_runtime::trace::{self, Origin};
 use granary_types::{Error, ErrorKind};
 use prost::Message;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc, watch};
+use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 use tonic::{Status, Streaming};
 
@@ -132,7 +133,8 @@ impl Dispatcher {
                     }
                     let (mut next, mut begun) = (Some(first), 0);
                     while let Some(room) = next {
-                        running.extend(waiting.next().map(|call| self.reply(call, arrived, room)));
+                        // Once the task has used up its budget, every call that is ready would be polled in vain.
+                        running.extend(waiting.next().map(|call| unconstrained(self.reply(call, arrived, room))));
                         begun += 1;
                         next = waiting.as_slice().first().filter(|_| begun < CALLS_PER_TURN).and_then(free_room);
                     }
