@@ -6,7 +6,6 @@
 pub(crate) mod access;
 mod arrow;
 mod calls;
-mod columns;
 mod features;
 mod ingest;
 mod messages;

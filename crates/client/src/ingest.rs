@@ -1,55 +1,30 @@
 //! Streams of writes that survive lost connections: writes without an outcome are kept and sent again.
 
-use std::collections::VecDeque;
 use std::time::Duration;
 
-use futures::stream::{BoxStream, ReadyChunks};
-use futures::{Stream, StreamExt, TryStreamExt, stream};
+use futures::stream::BoxStream;
+use futures::{FutureExt, Stream, StreamExt, TryStreamExt, stream};
 use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::v1::feature_store_client::FeatureStoreClient;
-use granary_router::{DeleteCommand, IngestItem, IngestOutcome, IngestWrite, PutCommand, Router};
+use granary_router::{IngestItem, IngestOutcome, IngestWrite, Router};
 use granary_runtime::{Backoff, Runtime};
-use granary_transport::{Credentials, GrpcChannel};
-use granary_types::{Error, ErrorKind, WriteId};
+use granary_transport::{Credentials, GrpcChannel, coalesce};
+use granary_types::{Error, ErrorKind};
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_stream::wrappers::ReceiverStream;
 
+use crate::open_writes::OpenWrites;
 use crate::outcomes::StreamClosed;
-use crate::{Delete, Outcomes, Put, v1, wire};
+use crate::{Outcomes, Write, v1, wire};
 
-/// The most writes without an outcome that are kept.
-const OPEN_WRITES_MAX: usize = 12_288;
-/// The most bytes of their texts. A single longer write is sent alone.
-const OPEN_BYTES_MAX: usize = 32 << 20;
-/// The most items in one message to a router.
-const MESSAGE_ITEMS_MAX: usize = 512;
+/// The most items that wait for the connection.
+const QUEUED_ITEMS_MAX: usize = 512;
 /// How long the machine of a router may acknowledge nothing, and how long its process may not respond.
 const MACHINE_TIMEOUT: Duration = Duration::from_secs(1);
 const PROCESS_TIMEOUT: Duration = Duration::from_secs(5);
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(2);
-
-/// A write in a stream.
-#[derive(Debug, Clone, PartialEq)]
-pub enum Write {
-    /// Puts a whole record.
-    Put(Put),
-    /// Deletes a record.
-    Delete(Delete),
-}
-
-impl From<Put> for Write {
-    fn from(put: Put) -> Self {
-        Self::Put(put)
-    }
-}
-
-impl From<Delete> for Write {
-    fn from(delete: Delete) -> Self {
-        Self::Delete(delete)
-    }
-}
 
 /// A stream of writes that has not been started: its target and its idle timeout.
 #[derive(Debug, Clone)]
@@ -146,7 +121,7 @@ impl Ingest {
         let run = Run {
             progress_at: self.runtime.instant(),
             ingest: self,
-            writes: Some(writes.ready_chunks(MESSAGE_ITEMS_MAX)),
+            writes: Some(writes),
             open: OpenWrites::default(),
             sent: 0,
             connection: None,
@@ -159,7 +134,7 @@ impl Ingest {
     }
 
     fn connect(&self) -> Connection {
-        let (items, received) = mpsc::channel(MESSAGE_ITEMS_MAX);
+        let (items, received) = mpsc::channel(QUEUED_ITEMS_MAX);
         let received = ReceiverStream::new(received);
         let outcomes = match &self.target {
             Target::Nodes(router) => {
@@ -169,10 +144,8 @@ impl Ingest {
             }
             Target::Router(client) => {
                 let mut client = client.clone();
-                let requests = received
-                    .map(|(number, write)| wire::item(number, write))
-                    .ready_chunks(MESSAGE_ITEMS_MAX)
-                    .map(|items| v1::IngestRequest { items });
+                let items = received.map(|(number, write)| wire::item(number, write));
+                let requests = coalesce(items).map(|items| v1::IngestRequest { items });
                 let responses = async move { client.ingest(requests).await.map(tonic::Response::into_inner) };
                 let responses = stream::once(responses).try_flatten().map_err(|status| wire::stream_closed(&status));
                 let outcomes =
@@ -206,10 +179,10 @@ struct Connection {
 }
 
 /// A running stream of writes.
-struct Run<S: Stream> {
+struct Run<S> {
     ingest: Ingest,
     /// `None` after the last write.
-    writes: Option<ReadyChunks<S>>,
+    writes: Option<S>,
     open: OpenWrites,
     /// How many of the first open writes were sent over this connection, or have their outcome already.
     sent: usize,
@@ -230,8 +203,8 @@ enum Event<W> {
     Outcomes(Option<Result<Outcomes, StreamClosed>>),
     /// The writes before this index were sent.
     Sent(usize),
-    /// More writes were read, or there are no more.
-    Writes(Option<Vec<W>>),
+    /// A write was read, or there are no more.
+    Writes(Option<W>),
     /// No outcome has arrived within the idle timeout.
     IdleTimeout,
 }
@@ -285,14 +258,15 @@ impl<S: Stream<Item: Into<Write>> + Unpin> Run<S> {
         self.add_writes(writes);
     }
 
-    fn add_writes(&mut self, writes: Option<Vec<S::Item>>) {
-        let Some(writes) = writes else {
-            self.writes = None;
-            return;
-        };
-        for write in writes {
+    /// Adds a write, and the further ones that are ready and have room.
+    fn add_writes(&mut self, mut next: Option<S::Item>) {
+        while let Some(write) = next {
             self.open.add(write.into(), &self.ingest.runtime);
+            let ready = self.open.have_capacity().then(|| next_of(&mut self.writes).now_or_never()).flatten();
+            let Some(ready) = ready else { return };
+            next = ready;
         }
+        self.writes = None;
     }
 
     fn complete(&mut self, outcomes: Outcomes) -> Outcomes {
@@ -336,90 +310,6 @@ impl<S: Stream<Item: Into<Write>> + Unpin> Run<S> {
     }
 }
 
-async fn next_of<S: Stream + Unpin>(writes: &mut Option<ReadyChunks<S>>) -> Option<Vec<S::Item>> {
+async fn next_of<S: Stream + Unpin>(writes: &mut Option<S>) -> Option<S::Item> {
     writes.as_mut()?.next().await
-}
-
-/// The writes of a stream, beginning with the first one without an outcome.
-#[derive(Default)]
-struct OpenWrites {
-    /// The index of the first write in the stream.
-    first: u64,
-    /// The writes with the bytes of their texts; `None` for a write that has its outcome.
-    writes: VecDeque<Option<(IngestWrite, usize)>>,
-    bytes: usize,
-}
-
-impl OpenWrites {
-    fn len(&self) -> usize {
-        self.writes.len()
-    }
-
-    fn is_empty(&self) -> bool {
-        self.writes.is_empty()
-    }
-
-    fn pending(&self) -> usize {
-        self.writes.iter().flatten().count()
-    }
-
-    fn have_capacity(&self) -> bool {
-        self.len() < OPEN_WRITES_MAX && self.bytes < OPEN_BYTES_MAX
-    }
-
-    /// The index of the next write without an outcome, from `index` on.
-    fn next_pending(&self, index: usize) -> usize {
-        let completed = self.writes.iter().skip(index).take_while(|write| write.is_none());
-        index + completed.count()
-    }
-
-    /// Sends copies of the writes without an outcome from `index` on, as many as the channel has capacity for, and
-    /// returns the index of the next one.
-    fn send(&self, index: usize, items: &mpsc::Sender<(u64, IngestWrite)>) -> usize {
-        let mut next = self.next_pending(index);
-        while let Some(Some((write, _))) = self.writes.get(next)
-            && let Ok(permit) = items.try_reserve()
-        {
-            permit.send((self.first + next as u64, write.clone()));
-            next = self.next_pending(next + 1);
-        }
-        next
-    }
-
-    /// Adds a write, with a new write id if it has none.
-    fn add(&mut self, write: Write, runtime: &Runtime) {
-        let fresh = || Some(WriteId(runtime.random_id()));
-        let write = match write {
-            Write::Put(Put(command)) => {
-                IngestWrite::Put(PutCommand { write_id: command.write_id.or_else(fresh), ..command })
-            }
-            Write::Delete(Delete(command)) => {
-                IngestWrite::Delete(DeleteCommand { write_id: command.write_id.or_else(fresh), ..command })
-            }
-        };
-        let bytes = length(&write);
-        self.bytes += bytes;
-        self.writes.push_back(Some((write, bytes)));
-    }
-
-    /// Removes the writes with these numbers, which have their outcome. Returns by how many writes the front has moved.
-    fn complete(&mut self, numbers: impl Iterator<Item = u64>) -> usize {
-        for number in numbers {
-            let index = number.checked_sub(self.first).and_then(|index| usize::try_from(index).ok());
-            let write = index.and_then(|index| self.writes.get_mut(index)).and_then(Option::take);
-            self.bytes -= write.map_or(0, |(_, bytes)| bytes);
-        }
-        let removed = self.writes.iter().take_while(|write| write.is_none()).count();
-        self.writes.drain(..removed);
-        self.first += removed as u64;
-        removed
-    }
-}
-
-/// The bytes of the texts in a write.
-fn length(write: &IngestWrite) -> usize {
-    match write {
-        IngestWrite::Delete(command) => command.group.len() + command.identifier.len() + command.event_time.len(),
-        IngestWrite::Put(command) => command.values.iter().map(|(name, value)| name.len() + value.counted_len()).sum(),
-    }
 }

@@ -37,6 +37,7 @@
 
 mod client;
 mod ingest;
+mod open_writes;
 mod outcomes;
 mod settings;
 mod wire;
@@ -53,10 +54,10 @@ pub use granary_tls as tls;
 pub use granary_transport::{Authorization, Credentials};
 pub use granary_types::record::RawValue;
 pub use granary_types::{Error, ErrorKind, EventTime, FeatureGroup, Targets, Ttl, TtlUnit, WriteId};
-pub use ingest::{Ingest, Write};
+pub use ingest::Ingest;
 pub use outcomes::Outcomes;
 pub use settings::Settings;
-pub use writes::{Delete, Put, Update};
+pub use writes::{Delete, Put, Records, Update, Write};
 
 /// Compiles the examples of the reference page.
 #[cfg(doctest)]

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use granary_proto::convert::{kind_of_code, kind_of_status, never_connected, ttl_to_wire, u128_to_wire, value_to_wire};
 use granary_proto::v1;
 use granary_proto::v1::ingest_item::Write;
-use granary_router::{DeleteCommand, IngestWrite, PutCommand, Session};
+use granary_router::{DeleteCommand, IngestWrite, PutCommand, PutRecordsCommand, Session, column_to_wire};
 use granary_types::{Error, ErrorKind, Targets, WriteId};
 use tonic::{Code, Status};
 
@@ -14,11 +14,25 @@ use crate::Outcomes;
 use crate::outcomes::StreamClosed;
 
 pub(crate) fn item(number: u64, write: IngestWrite) -> v1::IngestItem {
-    let write = match write {
-        IngestWrite::Put(command) => Write::Put(put(command)),
-        IngestWrite::Delete(command) => Write::Delete(delete(command)),
+    let (write, skipped_records) = match write {
+        IngestWrite::Put(command) => (Write::Put(put(command)), Vec::new()),
+        IngestWrite::Delete(command) => (Write::Delete(delete(command)), Vec::new()),
+        IngestWrite::Records { records, skipped } => (Write::Records(put_records(&records)), skipped),
     };
-    v1::IngestItem { number, write: Some(write) }
+    v1::IngestItem { number, write: Some(write), skipped_records }
+}
+
+fn put_records(command: &PutRecordsCommand) -> v1::PutRecordsRequest {
+    let columns = command.columns.iter().cloned();
+    v1::PutRecordsRequest {
+        feature_group: command.group.clone(),
+        columns: columns.map(|column| column_to_wire(column.feature, column.present, column.values)).collect(),
+        arrow: Bytes::new(),
+        target_stores: target_stores(command.targets),
+        ttl: command.ttl.map(ttl_to_wire),
+        write_id: write_id(command.write_id),
+        merge: command.merge,
+    }
 }
 
 fn put(command: PutCommand) -> v1::PutRecordRequest {

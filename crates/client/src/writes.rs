@@ -1,8 +1,37 @@
 //! Builders for writes.
 
-use granary_router::{DeleteCommand, PutCommand, UpdateCommand};
+use granary_router::{DeleteCommand, PutColumn, PutCommand, PutRecordsCommand, UpdateCommand};
 use granary_types::record::RawValue;
 use granary_types::{Targets, Ttl, WriteId};
+
+/// A write in a stream.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Write {
+    /// Puts a whole record.
+    Put(Put),
+    /// Puts whole records.
+    Records(Records),
+    /// Deletes a record.
+    Delete(Delete),
+}
+
+impl From<Put> for Write {
+    fn from(put: Put) -> Self {
+        Self::Put(put)
+    }
+}
+
+impl From<Records> for Write {
+    fn from(records: Records) -> Self {
+        Self::Records(records)
+    }
+}
+
+impl From<Delete> for Write {
+    fn from(delete: Delete) -> Self {
+        Self::Delete(delete)
+    }
+}
 
 /// Puts a whole record. It replaces an existing one: a feature without a value is absent afterwards.
 ///
@@ -26,6 +55,30 @@ impl Put {
     pub fn new(group: impl Into<String>) -> Self {
         let group = group.into();
         Self(PutCommand { group, values: Vec::new(), targets: None, ttl: None, write_id: None, timeout: None })
+    }
+}
+
+/// Puts up to 1,000 whole records in a stream, where they count as that many writes. They cost far less than a [`Put`] for each.
+///
+/// ```
+/// use granary_client::{PutColumn, Records};
+///
+/// let columns = [("user_id", [41, 42]), ("event_time", [1_767_225_600; 2]), ("trips", [3, 7])];
+/// let records = Records::new("users", columns.map(|(name, values)| PutColumn::new(name, values.to_vec())).into());
+/// assert_eq!(records.count(), 2);
+/// ```
+#[derive(Debug, Clone, PartialEq)]
+pub struct Records(pub(crate) PutRecordsCommand);
+
+impl Records {
+    /// Takes a column for each feature that has values.
+    pub fn new(group: impl Into<String>, columns: Vec<PutColumn>) -> Self {
+        Self(PutRecordsCommand { group: group.into(), columns, ..PutRecordsCommand::default() })
+    }
+
+    /// The number of records.
+    pub fn count(&self) -> usize {
+        self.0.count()
     }
 }
 
@@ -141,5 +194,5 @@ macro_rules! with_values {
     )*};
 }
 
-writes!(Put Delete Update);
+writes!(Put Records Delete Update);
 with_values!(Put Update);

@@ -167,7 +167,7 @@ impl FeatureStore for Stub {
     ) -> Result<Response<BoxStream<IngestResponse>>, Status> {
         let answers = request.into_inner().map_ok(|request| {
             let mut response = IngestResponse::default();
-            for IngestItem { number, write } in request.items {
+            for IngestItem { number, write, .. } in request.items {
                 let Some(ingest_item::Write::Put(put)) = write else { continue };
                 match ErrorKind::ALL.into_iter().map(kind_code).find(|code| *code == put.feature_group) {
                     Some(code) => {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use granary_runtime::MemoryPressure;
 use granary_shard_client::Deadline;
-use granary_types::{Error, ErrorKind, ShardId, Slot};
+use granary_types::{Error, ErrorKind, ShardId};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, SemaphorePermit};
 
 use crate::{Context, WriteClass};
@@ -37,7 +37,8 @@ const LONG_DEFINITIONS_QUEUED: usize = 8;
 pub(crate) struct Admission {
     requests: Arc<Semaphore>,
     /// Bounds the writes that all streams have in flight to each shard, so that they leave room for other requests.
-    stream_writes: Box<[OnceLock<Semaphore>]>,
+    /// Each has the number of its permits.
+    stream_writes: Box<[OnceLock<(Semaphore, usize)>]>,
     /// How many permits of `requests` the slow reads hold.
     slow_reads: AtomicUsize,
     /// The same for stuck reads, which must leave room for the reads that are only slow.
@@ -98,22 +99,30 @@ impl Context {
         self.admission.requests.available_permits()
     }
 
-    /// Waits for a permit for a write of a stream. The shards have equal parts of half of the capacity for those.
+    /// How many writes all streams may have in flight to one shard. The shards have equal parts of half of the capacity.
+    pub(crate) fn stream_writes_per_shard(&self) -> usize {
+        let all = self.settings.requests_in_flight_max.div_ceil(2);
+        (all / self.view().shards().len().max(1)).max(STREAM_WRITES_PER_SHARD_MIN).min(all)
+    }
+
+    /// Waits for the permits for writes of a stream.
     ///
     /// # Errors
-    /// `Overloaded` if there is none by the deadline.
-    pub(crate) async fn admit_stream_write(
+    /// `Overloaded` if there are none by the deadline.
+    pub(crate) async fn admit_stream_writes(
         &self,
-        slot: Slot,
+        shard: Option<ShardId>,
+        writes: usize,
         deadline: Deadline,
     ) -> Result<SemaphorePermit<'_>, Error> {
         let full = || Error::new(ErrorKind::Overloaded, "too many writes of streams wait for their shard");
-        let shard = self.view().shard_of(slot).map_or(0, |(shard, _)| shard.0);
-        let permits = self.admission.stream_writes[shard as usize % WRITE_SHARES].get_or_init(|| {
-            let all = self.settings.requests_in_flight_max.div_ceil(2);
-            Semaphore::new((all / self.view().shards().len().max(1)).max(STREAM_WRITES_PER_SHARD_MIN).min(all))
+        let share = &self.admission.stream_writes[shard.map_or(0, |shard| shard.0) as usize % WRITE_SHARES];
+        let (permits, all) = share.get_or_init(|| {
+            let all = self.stream_writes_per_shard();
+            (Semaphore::new(all), all)
         });
-        tokio::time::timeout_at(deadline.0, permits.acquire()).await.map_err(|_| full())?.map_err(|_| full())
+        let permits = permits.acquire_many(u32::try_from(writes.min(*all)).unwrap_or(u32::MAX));
+        tokio::time::timeout_at(deadline.0, permits).await.map_err(|_| full())?.map_err(|_| full())
     }
 
     /// Admission control: admits a request that counts as `permits` requests in flight, or as all of them if that is

@@ -29,6 +29,7 @@ mod serving_log;
 mod session;
 mod settings;
 mod warm_up;
+mod wire_columns;
 mod write;
 
 use std::collections::HashMap;
@@ -66,11 +67,13 @@ pub use read::tensor::{Tensor, TensorType};
 pub use read::{BatchFailure, BatchGetCommand, BatchGetResponse, BatchKeys, BatchRecord, GetCommand};
 pub use session::Session;
 pub use settings::Settings;
+pub use wire_columns::{column_from_wire, column_to_wire};
 pub use write::outcome::{is_read_only, read_only_error};
 pub use write::put_records::PutRecordsCommand;
 pub use write::revert::{RevertTarget, RevertWrite};
 pub use write::source::SourceWrite;
-pub use write::stream::{IngestItem, IngestOutcome, IngestWrite};
+pub use write::stream::IngestOutcome;
+pub use write::stream_items::{IngestItem, IngestWrite};
 pub use write::update::UpdateCommand;
 pub use write::{DeleteCommand, PutCommand, WriteAck};
 

@@ -2,6 +2,7 @@
 //! an outcome.
 
 pub(crate) mod batch;
+mod by_shard;
 pub(crate) mod encoded_record;
 mod idempotency;
 pub(crate) mod key_order;
@@ -11,6 +12,7 @@ pub(crate) mod put_records;
 pub(crate) mod revert;
 pub(crate) mod source;
 pub(crate) mod stream;
+pub(crate) mod stream_items;
 pub(crate) mod update;
 pub(crate) mod validate;
 
@@ -118,7 +120,7 @@ impl Router {
             self.learn_names(std::slice::from_ref(&command)).await?;
             let write = self.validate_put(Action::PutRecord, command)?;
             self.meter_write(&write, timer.began)?;
-            self.write(WriteClass::Plain, write.slot, write_to_wire(&write), deadline).await
+            self.write(write.slot, write_to_wire(&write), deadline).await
         };
         let result = put.await;
         timer.observe(&result);
@@ -137,7 +139,7 @@ impl Router {
             let group = self.authorized_group(Action::DeleteRecord, &command.group).await?;
             let write = self.validate_delete(&group, command)?;
             self.meter_write(&write, timer.began)?;
-            self.write(WriteClass::Plain, write.slot, write_to_wire(&write), deadline).await
+            self.write(write.slot, write_to_wire(&write), deadline).await
         };
         let result = delete.await;
         timer.observe(&result);
@@ -148,14 +150,12 @@ impl Router {
     /// same.
     pub(crate) async fn write(
         &self,
-        queue: WriteClass,
         slot: Slot,
         mut message: internal::Write,
         deadline: Deadline,
     ) -> Result<WriteAck, Error> {
-        let shard = self.route(slot, &mut message);
-        // Streams have permits of their own.
-        let _share = (queue != WriteClass::Bulk).then(|| self.context.admit_to_shard(shard, queue, 1)).transpose()?;
+        let (shard, queue) = (self.route(slot, &mut message), WriteClass::Plain);
+        let _share = self.context.admit_to_shard(shard, queue, 1)?;
         match self.attempt_write(queue, shard, &message, deadline).await {
             Ok(written) => Ok(written),
             Err(failed) => self.retry(queue, slot, message, deadline, failed).await,

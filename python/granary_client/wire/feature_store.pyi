@@ -1260,14 +1260,18 @@ class IngestRequest(_message.Message):
     def __init__(self, items: _Optional[_Iterable[_Union[IngestItem, _Mapping]]] = ...) -> None: ...
 
 class IngestItem(_message.Message):
-    __slots__ = ("number", "put", "delete")
+    __slots__ = ("number", "put", "delete", "records", "skipped_records")
     NUMBER_FIELD_NUMBER: _ClassVar[int]
     PUT_FIELD_NUMBER: _ClassVar[int]
     DELETE_FIELD_NUMBER: _ClassVar[int]
+    RECORDS_FIELD_NUMBER: _ClassVar[int]
+    SKIPPED_RECORDS_FIELD_NUMBER: _ClassVar[int]
     number: int
     put: PutRecordRequest
     delete: DeleteRecordRequest
-    def __init__(self, number: _Optional[int] = ..., put: _Optional[_Union[PutRecordRequest, _Mapping]] = ..., delete: _Optional[_Union[DeleteRecordRequest, _Mapping]] = ...) -> None: ...
+    records: PutRecordsRequest
+    skipped_records: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, number: _Optional[int] = ..., put: _Optional[_Union[PutRecordRequest, _Mapping]] = ..., delete: _Optional[_Union[DeleteRecordRequest, _Mapping]] = ..., records: _Optional[_Union[PutRecordsRequest, _Mapping]] = ..., skipped_records: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class IngestResponse(_message.Message):
     __slots__ = ("written", "refused", "session", "superseded")

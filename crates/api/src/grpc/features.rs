@@ -5,13 +5,12 @@ use std::time::Duration;
 use granary_proto::v1;
 use granary_router::{
     Column, EntityStatus, FeatureColumns, Features, FeaturesCommand, Router, ServedVersion, ServiceRead, Tensor,
-    TensorType,
+    TensorType, column_from_wire, column_to_wire,
 };
 use granary_types::{Error, EventTime};
 
 use super::messages::entity_failure;
-use super::writes::parse_column;
-use super::{arrow, columns, messages};
+use super::{arrow, messages};
 
 /// Reads the request's selections, or those of its feature service.
 pub(super) async fn read(
@@ -63,7 +62,7 @@ async fn select_by_service(
         return Err(Error::invalid("a read of features names a feature service or selections, not both"));
     }
     let (service, version) = (&request.feature_service, request.feature_service_version);
-    let inputs = request.request_inputs.drain(..).map(parse_column).collect::<Result<_, _>>()?;
+    let inputs = request.request_inputs.drain(..).map(column_from_wire).collect::<Result<_, _>>()?;
     let (version, selections, computed) = router.prepare_service(service, version, inputs).await?;
     request.selections = selections;
     Ok((Some(version), computed))
@@ -118,5 +117,5 @@ fn wire_status(status: EntityStatus) -> v1::EntityStatus {
 }
 
 fn column((read, name): (Column, String)) -> v1::FeatureColumn {
-    v1::FeatureColumn { name, present: read.present.into_bits().into(), values: Some(columns::to_wire(read.values)) }
+    column_to_wire(name, read.present, read.values)
 }

@@ -1,5 +1,7 @@
 //! `Ingest`: converts messages to items of the router's stream of writes, and outcomes to messages.
 
+use std::sync::Arc;
+
 use futures::{Stream, StreamExt, TryStreamExt, stream};
 use granary_proto::convert::{error_of_status, kind_code, status_of};
 use granary_proto::v1;
@@ -8,7 +10,7 @@ use granary_router::{IngestItem, IngestOutcome, IngestWrite, Router, Session};
 use granary_types::Error;
 use tonic::{Status, Streaming};
 
-use super::messages;
+use super::{messages, writes};
 
 /// Writes a stream of items and returns their outcomes. The next message is read when there is room for its first item.
 /// Everything runs on the background threads, so that reads do not wait while items are parsed and checked.
@@ -17,10 +19,14 @@ pub(super) fn run(
     messages: Streaming<v1::IngestRequest>,
 ) -> impl Stream<Item = Result<v1::IngestResponse, Status>> + Send + use<> {
     let items = messages
-        .map_ok(|message| stream::iter(message.items.into_iter().map(item).map(Ok)))
+        .map_ok(|message| stream::iter(message.items.into_iter().map(Ok::<_, Error>)))
         .map_err(|status| error_of_status(&status))
         .try_flatten();
-    let ingested = Box::pin(router.ingest(items));
+    let items = stream::try_unfold((items, router.clone()), async |(mut items, router)| {
+        let Some(next) = items.try_next().await? else { return Ok(None) };
+        Ok(Some((item(&router, next).await?, (items, router))))
+    });
+    let ingested = Box::pin(router.ingest(Box::pin(items)));
     let background = router.runtime().background();
     stream::unfold((ingested, background), async |(mut ingested, background)| {
         let next = async move {
@@ -32,13 +38,18 @@ pub(super) fn run(
     })
 }
 
-fn item(item: v1::IngestItem) -> IngestItem {
+/// Fails for records that cannot be read, because their number is unknown.
+async fn item(router: &Router, item: v1::IngestItem) -> Result<IngestItem, Error> {
     let write = match item.write {
         Some(Write::Put(put)) => messages::parse_ingested_put(put).map(IngestWrite::Put),
         Some(Write::Delete(delete)) => messages::parse_delete(delete, None).map(IngestWrite::Delete),
-        None => Err(Error::invalid("an item is a put or a delete")),
+        Some(Write::Records(records)) => {
+            let records = Arc::new(writes::parse_records(router, records, None).await?);
+            Ok(IngestWrite::Records { records, skipped: item.skipped_records })
+        }
+        None => Err(Error::invalid("an item is a put, a delete or records")),
     };
-    IngestItem { number: item.number, write }
+    Ok(IngestItem { number: item.number, write })
 }
 
 fn response(ingested: Vec<IngestOutcome>) -> v1::IngestResponse {

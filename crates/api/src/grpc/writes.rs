@@ -6,10 +6,10 @@ use granary_auth::Action;
 use granary_columns::{count_rows, parse_columns};
 use granary_proto::convert::{kind_code, ttl_from_wire};
 use granary_proto::{RawMessage, v1};
-use granary_router::{PutColumn, PutRecordsCommand, Router, Session, WriteAck};
+use granary_router::{PutRecordsCommand, Router, Session, WriteAck, column_from_wire};
 use granary_types::Error;
 
-use super::{columns, messages};
+use super::messages;
 
 /// Writes entries, each with its own outcome.
 pub(super) async fn write_batch(
@@ -42,8 +42,19 @@ pub(super) async fn put_records(
     request: v1::PutRecordsRequest,
     timeout: Option<Duration>,
 ) -> Result<v1::BatchWriteRecordResponse, Error> {
+    let command = parse_records(&router, request, timeout).await?;
+    let group = command.group.clone();
+    let results = router.put_records(command).await?.into_iter().enumerate().collect();
+    Ok(response(&router, |_| group.as_str(), results))
+}
+
+pub(super) async fn parse_records(
+    router: &Router,
+    request: v1::PutRecordsRequest,
+    timeout: Option<Duration>,
+) -> Result<PutRecordsCommand, Error> {
     let columns = match (request.columns.is_empty(), request.arrow.is_empty()) {
-        (_, true) => request.columns.into_iter().map(parse_column).collect::<Result<_, _>>()?,
+        (_, true) => request.columns.into_iter().map(column_from_wire).collect::<Result<_, _>>()?,
         (true, false) => {
             let group = router.authorized_group(Action::PutRecord, &request.feature_group).await?;
             router.check_batch(count_rows(&request.arrow)?)?;
@@ -51,18 +62,15 @@ pub(super) async fn put_records(
         }
         (false, false) => return Err(Error::invalid("records come as columns or as Arrow, not both")),
     };
-    let group = request.feature_group;
-    let command = PutRecordsCommand {
-        group: group.clone(),
+    Ok(PutRecordsCommand {
+        group: request.feature_group,
         columns,
         merge: request.merge,
         targets: messages::parse_targets(&request.target_stores)?,
         ttl: request.ttl.as_ref().map(ttl_from_wire).transpose()?,
         write_id: messages::parse_write_id(&request.write_id)?,
         timeout,
-    };
-    let results = router.put_records(command).await?.into_iter().enumerate().collect();
-    Ok(response(&router, |_| group.as_str(), results))
+    })
 }
 
 /// Builds the response from the results, each with the index of its entry. `group_of` returns the group of an entry.
@@ -99,20 +107,4 @@ pub(super) async fn wait_for_views(
     let session = (!request.sessions.is_empty()).then(|| Session::from_tokens(&request.sessions)).transpose()?;
     let timeout = (request.timeout_ms > 0).then(|| Duration::from_millis(request.timeout_ms.into()));
     Ok(v1::WaitForViewsResponse { views_pending: !router.wait_for_views(session.as_ref(), timeout).await? })
-}
-
-pub(super) fn parse_column(column: v1::FeatureColumn) -> Result<PutColumn, Error> {
-    let v1::FeatureColumn { name, present, values } = column;
-    let values = values.ok_or_else(|| Error::invalid(format!("the column of feature {name:?} has no values")))?;
-    let put = PutColumn::new(name, columns::from_wire(values)?);
-    if present.is_empty() {
-        return Ok(put);
-    }
-    let records = put.values.len();
-    if present.len() != records.div_ceil(8) {
-        let message =
-            format!("{} bytes do not say which of {records} records have feature {:?}", present.len(), put.feature);
-        return Err(Error::invalid(message));
-    }
-    Ok(put.present((0..records).map(|record| present[record / 8] & (1 << (record % 8)) != 0)))
 }

@@ -468,8 +468,12 @@ async fn every_write_refuses_event_times_beyond_the_horizon() {
     let errors = client.put_records(records).await.expect("one is written").into_inner().errors;
     assert_eq!((errors.len(), errors[0].entry), (1, 0));
     let items = vec![
-        v1::IngestItem { number: 1, write: Some(v1::ingest_item::Write::Put(put(&far))) },
-        v1::IngestItem { number: 2, write: Some(v1::ingest_item::Write::Delete(delete(v1::DeletionMode::Soft))) },
+        v1::IngestItem { number: 1, write: Some(v1::ingest_item::Write::Put(put(&far))), ..Default::default() },
+        v1::IngestItem {
+            number: 2,
+            write: Some(v1::ingest_item::Write::Delete(delete(v1::DeletionMode::Soft))),
+            ..Default::default()
+        },
     ];
     let stream = tokio_stream::once(v1::IngestRequest { items });
     let mut answers = client.ingest(stream).await.expect("begun").into_inner();

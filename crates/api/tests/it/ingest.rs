@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use futures::{TryStreamExt, stream};
-use granary_client::{Delete, Ingest, Outcomes, Put, Write};
+use granary_client::{Delete, Ingest, Outcomes, Put, PutColumn, Records, Texts, Write};
 use granary_proto::v1::feature_store_client::FeatureStoreClient;
 use granary_proto::v1::{self, ingest_item};
 use granary_types::ErrorKind;
@@ -52,6 +52,15 @@ fn order(id: u64, total: u64) -> Put {
     Put::new("orders").value("id", id.to_string()).value("at", "2024-01-01T00:00:00Z").value("items", total)
 }
 
+/// The same as an [`order`] for each.
+fn orders(ids: impl Iterator<Item = u64> + Clone, id_of: impl Fn(u64) -> u64) -> Vec<PutColumn> {
+    vec![
+        PutColumn::new("id", ids.clone().map(|number| id_of(number).to_string()).collect::<Texts>()),
+        PutColumn::new("at", ids.clone().map(|_| "2024-01-01T00:00:00Z").collect::<Texts>()),
+        PutColumn::new("items", ids.map(u64::cast_signed).collect::<Vec<_>>()),
+    ]
+}
+
 /// Adds the numbers of writes that have an outcome. None may have two.
 fn add(numbers: &mut BTreeSet<u64>, outcomes: &Outcomes) {
     assert_eq!(outcomes.refused, []);
@@ -60,13 +69,23 @@ fn add(numbers: &mut BTreeSet<u64>, outcomes: &Outcomes) {
     }
 }
 
+const WRITES: u64 = 20_000;
+
 #[tokio::test]
 async fn a_cut_connection_neither_loses_nor_duplicates_writes() {
-    const WRITES: u64 = 20_000;
+    write_through_cuts((0..WRITES).map(|number| order(number % 100, number).into())).await;
+}
+
+#[tokio::test]
+async fn a_cut_connection_repeats_only_the_records_without_an_outcome() {
+    let records = |first| Records::new("orders", orders(first..first + 400, |number| number % 100)).into();
+    write_through_cuts((0..WRITES).step_by(400).map(records)).await;
+}
+
+async fn write_through_cuts(writes: impl Iterator<Item = Write> + Send) {
     let (cluster, router) = with_orders(granary_router::Settings::default()).await;
     let (address, cuts) = cuttable(serve(&cluster).await).await;
-    let puts = stream::iter((0..WRITES).map(|number| order(number % 100, number)));
-    let mut outcomes = Ingest::through(&address.to_string()).expect("an address").run(puts);
+    let mut outcomes = Ingest::through(&address.to_string()).expect("an address").run(stream::iter(writes));
     let (mut numbers, mut next_cut) = (BTreeSet::new(), 100);
     while let Some(some) = outcomes.try_next().await.expect("it begins anew") {
         add(&mut numbers, &some);
@@ -123,7 +142,7 @@ async fn invalid_items_are_refused_separately_and_invalid_numbers_end_the_stream
     assert_eq!(outcomes.iter().map(Outcomes::written_count).sum::<u64>(), 2);
 
     let mut client = FeatureStoreClient::connect(format!("http://{address}")).await.expect("it listens");
-    let item = |number| v1::IngestItem { number, write: None };
+    let item = |number| v1::IngestItem { number, write: None, ..Default::default() };
     let request = v1::IngestRequest { items: vec![item(5), item(5)] };
     let mut answers = client.ingest(stream::iter([request])).await.expect("begun").into_inner();
     let ended = async {
@@ -132,7 +151,9 @@ async fn invalid_items_are_refused_separately_and_invalid_numbers_end_the_stream
     };
     assert_eq!(ended.await.expect_err("5 twice").code(), Code::InvalidArgument);
     let write = ingest_item::Write::Put(v1::PutRecordRequest::default());
-    let request = v1::IngestRequest { items: vec![v1::IngestItem { number: 0, write: Some(write) }, item(1)] };
+    let request = v1::IngestRequest {
+        items: vec![v1::IngestItem { number: 0, write: Some(write), ..Default::default() }, item(1)],
+    };
     let mut answers = client.ingest(stream::iter([request])).await.expect("begun").into_inner();
     let mut refused = Vec::new();
     while let Some(answer) = answers.message().await.expect("the stream ends well") {
@@ -140,4 +161,32 @@ async fn invalid_items_are_refused_separately_and_invalid_numbers_end_the_stream
     }
     refused.sort();
     assert_eq!(refused, [(0, "not_found".to_owned()), (1, "invalid".to_owned())]);
+}
+
+#[tokio::test]
+async fn each_of_many_records_has_its_own_number_and_outcome() {
+    let (cluster, router) = with_orders(granary_router::Settings::default()).await;
+    let ingest = Ingest::through(&serve(&cluster).await.to_string()).expect("an address");
+    let mut without_id = orders(1..4, |id| id);
+    without_id[0] = without_id[0].clone().present([true, false, true]);
+    let records = |group, columns| Write::from(Records::new(group, columns));
+    let writes = [
+        order(0, 0).into(),
+        records("orders", without_id),
+        records("orders", Vec::new()),
+        records("nowhere", orders(4..6, |id| id)),
+        Delete::new("orders", "3", "2024-01-01T00:00:00Z").into(),
+    ];
+    let outcomes: Vec<Outcomes> = ingest.clone().run(stream::iter(writes)).try_collect().await.expect("it goes on");
+    let written: BTreeSet<_> = outcomes.iter().flat_map(|some| some.written.iter().cloned().flatten()).collect();
+    assert_eq!(Vec::from_iter(written), [0, 1, 3, 6]);
+    let mut refused: Vec<_> = outcomes.iter().flat_map(|some| &some.refused).map(|(n, why)| (*n, why.kind)).collect();
+    refused.sort_by_key(|(number, _)| *number);
+    assert_eq!(refused, [(2, ErrorKind::Invalid), (4, ErrorKind::NotFound), (5, ErrorKind::NotFound)]);
+    assert!(router.get(get("1")).await.expect("read").is_some());
+    assert_eq!(router.get(get("3")).await.expect("read"), None, "the delete came after the records");
+
+    let too_many = ingest.run(stream::iter([records("orders", orders(0..1_001, |id| id))]));
+    let error = too_many.try_collect::<Vec<_>>().await.expect_err("more than a batch");
+    assert!(error.message.contains("a batch has 1 to 1000 entries"), "{error}");
 }

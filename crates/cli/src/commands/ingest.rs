@@ -1,6 +1,7 @@
 //! `granary ingest`: writes the rows of files to the store, in order and as fast as the store accepts them.
 
 pub(super) mod args;
+mod columns;
 mod reader;
 mod records;
 mod writes;
@@ -29,6 +30,9 @@ use crate::progress::Progress;
 
 /// The number of refusals that are reported one by one.
 const REFUSALS_REPORTED_MAX: usize = 20;
+/// How much is read before the client takes it.
+const READ_AHEAD_BATCHES: usize = 4;
+const READ_AHEAD_LINES: usize = 256;
 const WAITING: &str =
     "waiting for the cluster, which leaves room for other writes; if this lasts, see `granary status`";
 
@@ -40,7 +44,8 @@ pub(super) async fn run(args: IngestArgs, config: &Config, global: &Global) -> a
         Some(length) => progress.file("ingest", length),
         None => progress.wait("ingest"),
     };
-    let (writes, reader) = FileReader::start(rows_of(&files, &args, &bytes_read, global).await?)?;
+    let read_ahead = if args.group.is_some() { READ_AHEAD_BATCHES } else { READ_AHEAD_LINES };
+    let (writes, reader) = FileReader::start(rows_of(&files, &args, &bytes_read, global).await?, read_ahead)?;
     let mut outcomes = ingest.run(writes);
     let (mut tally, waiting) = (Tally::new(files), Once::new());
     let result = loop {

@@ -2,7 +2,6 @@
 //!
 //! Only the first attempt is common. Each put that it leaves without an outcome is retried alone, with its own pauses.
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures::future::join_all;
@@ -12,15 +11,16 @@ use granary_proto::internal;
 use granary_quotas::Rate;
 use granary_runtime::trace;
 use granary_shard_client::Deadline;
-use granary_types::{Error, ShardId, Slot, Write};
+use granary_types::{Error, Slot, Write};
 use tokio::sync::OwnedSemaphorePermit;
 
 use crate::access::refuse_if_all_forbidden;
 use crate::load_shedding::Load;
 use crate::metering::{BatchGroups, refuse_if_all_throttled};
 use crate::write::BULK_RETRY_PAUSE;
+use crate::write::by_shard::{ByShard, ShardBatch};
 use crate::write::outcome::AttemptError;
-use crate::{PutCommand, Router, Settings, WriteAck, WriteClass};
+use crate::{PutCommand, Router, WriteAck, WriteClass};
 
 /// Puts of a batch that are validated before other tasks get a turn on the thread: about 0.1 ms of work.
 const PUTS_PER_YIELD: usize = 8;
@@ -107,7 +107,7 @@ impl Router {
     ) -> Vec<Result<WriteAck, Error>> {
         let began = self.context.runtime.instant();
         let timer = self.time_request("put_record", Some(deadline.0.saturating_duration_since(began)));
-        let (mut by_shard, mut results) = (BatchByShard::default(), vec![None; puts.len()]);
+        let (mut by_shard, mut results) = (ByShard::new(&self.context.settings, puts.len()), vec![None; puts.len()]);
         let (has_many, mut row_bytes) = (puts.len() >= BULK_PUTS_MIN, 0);
         let _load = match self.admit_caller(Rate::Writes, Load { records: puts.len(), is_bulk: has_many }, began) {
             Ok(load) => load,
@@ -126,7 +126,7 @@ impl Router {
                     let mut message = write_to_wire(&write);
                     let shard = self.route(write.slot, &mut message);
                     let put = BatchedPut { index, slot: write.slot, message, permit };
-                    by_shard.add(&self.context.settings, shard, put);
+                    by_shard.add(shard, write.row.len(), put);
                 }
                 Err(error) => results[index] = Some(Err(error)),
             }
@@ -150,11 +150,11 @@ impl Router {
     /// their puts.
     async fn send_batch(
         &self,
-        batch: ShardBatch,
+        batch: ShardBatch<BatchedPut>,
         class: WriteClass,
         deadline: Deadline,
     ) -> Vec<(usize, Result<WriteAck, Error>)> {
-        let ShardBatch { shard, puts, .. } = batch;
+        let ShardBatch { shard, writes: puts, .. } = batch;
         let _share = match self.context.admit_to_shard(shard, class, puts.len()) {
             Ok(share) => share,
             Err(full) => return puts.iter().map(|put| (put.index, Err(full.clone()))).collect(),
@@ -192,39 +192,4 @@ struct BatchedPut {
     slot: Slot,
     message: internal::Write,
     permit: OwnedSemaphorePermit,
-}
-
-/// Puts for one shard that fit into one request.
-struct ShardBatch {
-    shard: Option<ShardId>,
-    puts: Vec<BatchedPut>,
-    row_bytes: usize,
-}
-
-/// The puts of a batch, by shard.
-#[derive(Default)]
-struct BatchByShard {
-    full: Vec<ShardBatch>,
-    /// One for each shard. The map is ordered, so that a simulation is reproducible.
-    filling: BTreeMap<Option<ShardId>, ShardBatch>,
-}
-
-impl BatchByShard {
-    fn add(&mut self, settings: &Settings, shard: Option<ShardId>, put: BatchedPut) {
-        let empty = || ShardBatch { shard, puts: Vec::new(), row_bytes: 0 };
-        let batch = self.filling.entry(shard).or_insert_with(empty);
-        let row_bytes = put.message.row.len();
-        let most = settings.batch_writes_max.min(settings.queued_writes_max);
-        let is_full = batch.puts.len() >= most
-            || batch.row_bytes + row_bytes > settings.batch_bytes_max && !batch.puts.is_empty();
-        if is_full {
-            self.full.push(std::mem::replace(batch, empty()));
-        }
-        batch.row_bytes += row_bytes;
-        batch.puts.push(put);
-    }
-
-    fn into_batches(self) -> impl Iterator<Item = ShardBatch> {
-        self.full.into_iter().chain(self.filling.into_values())
-    }
 }

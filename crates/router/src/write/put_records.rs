@@ -3,12 +3,13 @@
 //! Names and types are checked once for all records, and each row is encoded directly from the columns. After that the
 //! records are an ordinary batch of puts.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use granary_row::Cells;
 use granary_row::columns::{PutColumn, Validity};
 use granary_types::record;
-use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureOrdinal, Targets, Ttl, WriteId};
+use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureOrdinal, Targets, Ttl, Write, WriteId};
 
 use crate::metering::refuse_if_all_throttled;
 use crate::write::encoded_record::{EncodedRecord, TypedValue};
@@ -35,6 +36,13 @@ pub struct PutRecordsCommand {
     pub timeout: Option<Duration>,
 }
 
+impl PutRecordsCommand {
+    /// The number of records.
+    pub fn count(&self) -> usize {
+        self.columns.first().map_or(0, |column| column.values.len())
+    }
+}
+
 impl Router {
     /// Puts records independently of each other: some may fail while others are acknowledged. Results are in
     /// order of the records. Several puts of one record are applied in any order.
@@ -43,18 +51,30 @@ impl Router {
     /// `NotFound` for an unknown group; `Invalid` for none or too many records, a feature that is unknown or given
     /// twice, and columns of different lengths.
     pub async fn put_records(&self, command: PutRecordsCommand) -> Result<Vec<Result<WriteAck, Error>>, Error> {
-        let PutRecordsCommand { group, columns, merge, targets, ttl, write_id, timeout } = command;
-        let deadline = self.context.deadline(timeout);
-        let names = columns.iter().map(|column| column.feature.as_str()).collect();
-        let group = self.group_to_put(&group, names).await?;
-        let targets = resolve_targets(&group, targets)?;
-        let rights = FeatureRights { group: &group, protected: self.caller.protected_features(&group)? };
-        let ttl = resolve_ttl(&group, ttl)?;
-        let records = columns.first().map_or(0, |column| column.values.len());
+        let deadline = self.context.deadline(command.timeout);
+        let (group, records) = (self.group_of_records(&command).await?, command.count());
         self.check_batch(records)?;
-        let table = Table::of(&group, columns)?;
+        let validate = self.check_records(&group, command)?;
+        refuse_if_all_throttled(self.execute_batch(0..records, validate, deadline).await)
+    }
+
+    pub(super) async fn group_of_records(&self, command: &PutRecordsCommand) -> Result<Arc<FeatureGroup>, Error> {
+        self.group_to_put(&command.group, command.columns.iter().map(|column| column.feature.as_str()).collect()).await
+    }
+
+    /// Checks what holds for all records. The result converts the record at an index into a write.
+    pub(super) fn check_records<'a>(
+        &'a self,
+        group: &'a Arc<FeatureGroup>,
+        command: PutRecordsCommand,
+    ) -> Result<impl Fn(usize) -> Result<Write, Error> + use<'a>, Error> {
+        let PutRecordsCommand { columns, merge, targets, ttl, write_id, .. } = command;
+        let targets = resolve_targets(group, targets)?;
+        let rights = FeatureRights { group, protected: self.caller.protected_features(group)? };
+        let ttl = resolve_ttl(group, ttl)?;
+        let table = Table::of(group, columns)?;
         let named = merge.then(|| rights.name(table.columns.iter().map(|(ordinal, _)| *ordinal))).transpose()?;
-        let validate = move |index: usize| {
+        Ok(move |index: usize| {
             let id = write_id.map(|first| WriteId(first.0.wrapping_add(index as u128)));
             let record = table.record(index, ttl)?;
             let record = match &named {
@@ -62,8 +82,7 @@ impl Router {
                 None => rights.put(record)?,
             };
             self.complete(table.group, record, targets, id)
-        };
-        refuse_if_all_throttled(self.execute_batch(0..records, validate, deadline).await)
+        })
     }
 }
 

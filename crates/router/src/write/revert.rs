@@ -13,8 +13,8 @@ use granary_types::{
     WriteStamp,
 };
 
+use crate::Router;
 use crate::write::encoded_record::EncodedRecord;
-use crate::{Router, WriteClass};
 
 /// A write of a revert.
 #[derive(Debug, Clone, PartialEq)]
@@ -121,7 +121,7 @@ impl Router {
         let write = self.complete_unchecked(&group, record, Targets { online, offline }, Some(write_id));
         let message = write_to_wire(&write);
         let message = internal::Write { kind: special.or(message.kind), ..message };
-        self.write(WriteClass::Plain, write.slot, message, self.context.deadline(None)).await?;
+        self.write(write.slot, message, self.context.deadline(None)).await?;
         self.charge_paced_write(&write, self.context.runtime.instant());
         Ok(())
     }

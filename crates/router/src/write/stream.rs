@@ -8,42 +8,27 @@
 //! ids. Writes that were applied are recognised, and the order holds, because no write is sent before the one that it
 //! waits for has its outcome.
 //!
-//! A stream may last for hours and have millions of writes, so a sample of its writes have a trace each.
+//! A stream may last for hours and have millions of writes, so a sample of its requests have a trace each.
 
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all, ready};
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, Stream, StreamExt, stream};
-use granary_auth::Action;
 use granary_proto::convert::{outcome_code, write_to_wire};
+use granary_proto::internal;
 use granary_quotas::Rate;
 use granary_runtime::trace::{self, Origin, Trace};
-use granary_types::{Error, ErrorKind, Write};
+use granary_types::{Error, ErrorKind, ShardId, Write};
+use tokio::task::coop::unconstrained;
 use tokio::time::Instant;
 
 use crate::load_shedding::RECORDS_MIN;
+use crate::write::by_shard::ByShard;
 use crate::write::key_order::{KeyOrder, SequencedWrite};
+use crate::write::stream_items::{IngestItem, Validated};
 use crate::write::{BULK_RETRY_PAUSE, event_time_text};
-use crate::{DeleteCommand, PutCommand, Router, WriteAck, WriteClass};
-
-/// An item of a stream of writes.
-#[derive(Debug, Clone, PartialEq)]
-pub struct IngestItem {
-    /// Identifies the item in the outcomes. It must rise from item to item.
-    pub number: u64,
-    /// The write, or why the item is invalid, which then is its outcome.
-    pub write: Result<IngestWrite, Error>,
-}
-
-/// A write in a stream. Its own timeout is ignored.
-#[derive(Debug, Clone, PartialEq)]
-pub enum IngestWrite {
-    /// Puts a whole record.
-    Put(PutCommand),
-    /// Deletes a record.
-    Delete(DeleteCommand),
-}
+use crate::{Router, WriteAck, WriteClass};
 
 /// The outcome of an item.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -74,7 +59,9 @@ impl Router {
             router: self.clone(),
             items: Some(items),
             last: None,
+            validated: Vec::new().into_iter(),
             order: KeyOrder::default(),
+            unsent: Vec::new(),
             in_flight: FuturesUnordered::new(),
             open_writes: 0,
             open_bytes: 0,
@@ -95,8 +82,12 @@ struct IngestStream<S> {
     items: Option<S>,
     /// The number of the last item.
     last: Option<u64>,
+    /// The writes of that item which wait for room in the stream.
+    validated: std::vec::IntoIter<Validated>,
     order: KeyOrder,
-    in_flight: FuturesUnordered<BoxFuture<'static, CompletedItem>>,
+    /// The writes that may be sent. They wait while more are ready, so that those of one shard are sent together.
+    unsent: Vec<SequencedWrite>,
+    in_flight: FuturesUnordered<BoxFuture<'static, Completed>>,
     /// Writes without an outcome: in flight, or waiting for others of their record.
     open_writes: usize,
     open_bytes: usize,
@@ -122,6 +113,13 @@ struct CompletedItem {
     number: u64,
     write: Option<Write>,
     result: Result<WriteAck, Error>,
+}
+
+/// Items that have ended together.
+#[derive(Default)]
+struct Completed {
+    shard: Option<ShardId>,
+    items: Vec<CompletedItem>,
     trace: Trace,
 }
 
@@ -130,14 +128,21 @@ impl<S: Stream<Item = Result<IngestItem, Error>> + Send + Unpin> IngestStream<S>
     async fn next(&mut self) -> Option<Result<Vec<IngestOutcome>, Error>> {
         let runtime = self.router.context.runtime.clone();
         loop {
+            while self.end.is_none()
+                && self.has_capacity()
+                && let Some(next) = self.validated.next()
+            {
+                self.begin(next);
+            }
             if let Some(end) = self.end.take() {
                 self.in_flight.clear();
+                (self.validated, self.unsent) = Default::default();
                 self.items = None;
                 return Some(Err(end));
             }
-            let has_capacity = self.has_capacity();
+            let has_capacity = self.validated.len() == 0 && self.has_capacity();
             let items = &mut self.items;
-            if items.is_none() && self.in_flight.is_empty() {
+            if items.is_none() && self.in_flight.is_empty() && self.unsent.is_empty() {
                 return None;
             }
             let has_items = items.is_some();
@@ -169,6 +174,7 @@ impl<S: Stream<Item = Result<IngestItem, Error>> + Send + Unpin> IngestStream<S>
                     Some(Err(error)) => self.end = Some(error),
                     None => self.items = None,
                 },
+                () = ready(()), if !self.unsent.is_empty() => self.send(),
             }
         }
     }
@@ -185,29 +191,30 @@ impl<S: Stream<Item = Result<IngestItem, Error>> + Send + Unpin> IngestStream<S>
     }
 
     async fn accept(&mut self, item: IngestItem) {
-        let IngestItem { number, write } = item;
-        if self.last.is_some_and(|last| number <= last) {
-            self.end =
-                Some(Error::invalid(format!("the numbers of items must rise, got {number} after {:?}", self.last)));
-            return;
-        }
-        self.last = Some(number);
-        let validated = match write {
-            Ok(write) => self.router.validate_item(write).await,
-            Err(invalid) => Err(invalid),
+        let number = item.number;
+        let last = match self.last.filter(|last| number <= *last) {
+            Some(last) => Err(Error::invalid(format!("the numbers of items must rise, got {number} after {last}"))),
+            None => item.last_number(&self.router),
         };
+        match last {
+            Ok(last) => (self.last, self.validated) = (Some(last), item.validate(&self.router).await.into_iter()),
+            Err(error) => self.end = Some(error),
+        }
+    }
+
+    fn begin(&mut self, validated: Validated) {
         match validated {
             // The write may be valid: the stream ends, and the client sends it again.
-            Err(error) if error.kind.is_temporary() => self.end = Some(error),
+            Err((_, error)) if error.kind.is_temporary() => self.end = Some(error),
             // The client may have newer credentials, with which it opens the next stream.
             Err(_) if !self.router.caller.is_valid() => {
                 let message = "the credentials of this stream have expired or were revoked: open a new one";
                 self.end = Some(Error::new(ErrorKind::Unavailable, message));
             }
-            Ok((uses_group_ttl, write)) => self.open(SequencedWrite { number, write, uses_group_ttl }),
-            Err(error) => {
-                let refused = CompletedItem { number, write: None, result: Err(error), trace: Trace::default() };
-                self.in_flight.push(std::future::ready(refused).boxed());
+            Ok(write) => self.open(write),
+            Err((number, error)) => {
+                let items = vec![CompletedItem { number, write: None, result: Err(error) }];
+                self.in_flight.push(ready(Completed { items, ..Completed::default() }).boxed());
             }
         }
     }
@@ -225,23 +232,34 @@ impl<S: Stream<Item = Result<IngestItem, Error>> + Send + Unpin> IngestStream<S>
         }
         self.open_writes += 1;
         self.open_bytes += next.write.row.len();
-        if let Some(write) = self.order.add(next) {
-            self.send(write);
+        self.unsent.extend(self.order.add(next));
+    }
+
+    fn send(&mut self) {
+        let (context, view) = (&self.router.context, self.router.context.view());
+        let mut by_shard = ByShard::new(&context.settings, context.stream_writes_per_shard());
+        for SequencedWrite { number, write, .. } in self.unsent.drain(..) {
+            by_shard.add(view.shard_of(write.slot).map(|(shard, _)| shard), write.row.len(), (number, write));
+        }
+        let now = context.runtime.instant();
+        for batch in by_shard.into_batches() {
+            let mut trace = Trace::default();
+            if now >= self.next_trace_at {
+                self.next_trace_at = now + TRACE_INTERVAL;
+                trace = context.runtime.trace(self.origin.clone()).named("ingest", "write");
+            }
+            self.in_flight.push(self.attempt(batch.shard, batch.writes, trace));
         }
     }
 
-    fn send(&mut self, write: SequencedWrite) {
-        let runtime = &self.router.context.runtime;
-        let (now, mut trace) = (runtime.instant(), Trace::default());
-        if now >= self.next_trace_at {
-            self.next_trace_at = now + TRACE_INTERVAL;
-            trace = runtime.trace(self.origin.clone()).named("ingest", "write");
-        }
-        self.in_flight.push(self.attempt(write.number, write.write, trace));
-    }
-
-    fn attempt(&self, number: u64, write: Write, trace: Trace) -> BoxFuture<'static, CompletedItem> {
-        trace.context().scope(self.router.clone().write_from_stream(number, write, trace)).boxed()
+    fn attempt(
+        &self,
+        shard: Option<ShardId>,
+        writes: Vec<(u64, Write)>,
+        trace: Trace,
+    ) -> BoxFuture<'static, Completed> {
+        // Once the task has used up its budget, every attempt that is ready would be polled in vain.
+        unconstrained(trace.context().scope(self.router.clone().write_from_stream(shard, writes, trace))).boxed()
     }
 
     /// The event time that prevented a write from becoming the online value, unless it belongs to a later write of the
@@ -251,39 +269,40 @@ impl<S: Stream<Item = Result<IngestItem, Error>> + Send + Unpin> IngestStream<S>
         Some(event_time_text(self.router.catalog().group_by_id(write.group), newer))
     }
 
-    /// Returns the outcome of `first` with all others that are available now.
-    fn complete(&mut self, first: CompletedItem) -> Vec<IngestOutcome> {
-        let (mut outcomes, mut held_back) = (Vec::new(), Vec::new());
+    /// Returns the outcomes of `first` with all others that are available now.
+    fn complete(&mut self, first: Completed) -> Vec<IngestOutcome> {
+        let (mut outcomes, mut attempts) = (Vec::new(), Vec::new());
         let mut first = Some(first);
         while let Some(completed) = first.take().or_else(|| self.in_flight.next().now_or_never().flatten()) {
-            let CompletedItem { number, mut write, result, trace } = completed;
-            if is_overloaded(&result)
-                && !self.router.context.runtime.is_shutting_down()
-                && let Some(write) = write.take()
-            {
-                held_back.push(self.attempt(number, write, trace));
-                continue;
-            }
-            trace.end(result.as_ref().map_or_else(outcome_code, |_| "ok"));
-            if let Err(error) = &result
-                && error.kind.is_temporary()
-            {
-                // The writes that wait for this one must not be sent before it.
-                self.end = Some(error.clone());
-                break;
-            }
-            let newer_event_time = write.as_ref().and_then(|write| self.newer_event_time(write, result.as_ref().ok()?));
-            outcomes.push(IngestOutcome { number, result, newer_event_time });
-            if let Some(write) = write {
-                self.open_writes -= 1;
-                self.open_bytes -= write.row.len();
-                for write in self.order.done(write.group, write.record) {
-                    self.send(write);
+            let (Completed { shard, items, trace }, mut held_back, mut code) = (completed, Vec::new(), "ok");
+            let may_wait = !self.router.context.runtime.is_shutting_down();
+            for CompletedItem { number, write, result } in items {
+                code = result.as_ref().map_or_else(outcome_code, |_| code);
+                match (write, result) {
+                    (Some(write), result) if may_wait && is_overloaded(&result) => held_back.push((number, write)),
+                    // The writes that wait for this one must not be sent before it.
+                    (_, Err(error)) if error.kind.is_temporary() => self.end = Some(error),
+                    (write, result) => outcomes.push(self.close(number, write, result)),
                 }
             }
+            if held_back.is_empty() {
+                trace.end(code);
+            } else {
+                attempts.push(self.attempt(shard, held_back, trace));
+            }
         }
-        self.in_flight.extend(held_back);
+        self.in_flight.extend(attempts);
         outcomes
+    }
+
+    fn close(&mut self, number: u64, write: Option<Write>, result: Result<WriteAck, Error>) -> IngestOutcome {
+        let newer_event_time = write.as_ref().and_then(|write| self.newer_event_time(write, result.as_ref().ok()?));
+        if let Some(write) = write {
+            self.open_writes -= 1;
+            self.open_bytes -= write.row.len();
+            self.unsent.extend(self.order.done(write.group, write.record));
+        }
+        IngestOutcome { number, result, newer_event_time }
     }
 }
 
@@ -297,37 +316,43 @@ fn is_overloaded(result: &Result<WriteAck, Error>) -> bool {
 }
 
 impl Router {
-    /// Converts an item into a write, and returns whether that uses the group's time to live.
-    async fn validate_item(&self, write: IngestWrite) -> Result<(bool, Write), Error> {
-        match write {
-            IngestWrite::Put(command) => {
-                self.learn_names(std::slice::from_ref(&command)).await?;
-                Ok((command.ttl.is_none(), self.validate_put(Action::PutRecord, command)?))
-            }
-            IngestWrite::Delete(command) => {
-                let group = self.authorized_group(Action::DeleteRecord, &command.group).await?;
-                Ok((true, self.validate_delete(&group, command)?))
-            }
-        }
-    }
-
-    /// Executes a write of a stream until it has its outcome or its deadline passes. If the write finds no room, returns
-    /// after a pause.
-    async fn write_from_stream(self, number: u64, write: Write, trace: Trace) -> CompletedItem {
+    /// Executes writes of a stream until each has its outcome or their deadline passes. If one finds no room, returns after
+    /// a pause.
+    async fn write_from_stream(self, shard: Option<ShardId>, writes: Vec<(u64, Write)>, trace: Trace) -> Completed {
         let context = &self.context;
         let began = context.runtime.instant();
-        let result = match context.admit_stream_write(write.slot, context.deadline(None)).await {
-            Ok(_permit) => {
-                self.write(WriteClass::Bulk, write.slot, write_to_wire(&write), context.deadline(None)).await
-            }
-            Err(full) => Err(full),
+        let results = match context.admit_stream_writes(shard, writes.len(), context.deadline(None)).await {
+            Ok(_permit) => self.write_together(shard, &writes).await,
+            Err(full) => vec![Err(full); writes.len()],
         };
-        if is_overloaded(&result) {
+        let seconds = began.elapsed().as_secs_f64();
+        let ended = results.iter().filter(|result| !is_overloaded(result));
+        ended.for_each(|result| context.metrics.observe_request("ingest", seconds, result));
+        if results.iter().any(is_overloaded) {
             let _span = trace::span("router.backoff");
             context.runtime.sleep(BULK_RETRY_PAUSE).await;
-        } else {
-            context.metrics.observe_request("ingest", began.elapsed().as_secs_f64(), &result);
         }
-        CompletedItem { number, write: Some(write), result, trace }
+        let item = |((number, write), result)| CompletedItem { number, write: Some(write), result };
+        Completed { shard, items: writes.into_iter().zip(results).map(item).collect(), trace }
+    }
+
+    /// Only the first attempt is common. A write whose slot has moved to another shard is refused in it, and then routed anew.
+    async fn write_together(&self, shard: Option<ShardId>, writes: &[(u64, Write)]) -> Vec<Result<WriteAck, Error>> {
+        let (deadline, view) = (self.context.deadline(None), self.context.view());
+        let message = |write: &Write| {
+            let epoch = view.shard_of(write.slot).map_or(0, |(_, epoch)| epoch.0);
+            internal::Write { epoch, ..write_to_wire(write) }
+        };
+        let messages = writes.iter().map(|(_, write)| message(write)).collect();
+        let attempts = self.send_to_shard(shard, WriteClass::Bulk, messages, deadline).await;
+        let (mut results, mut retries) = (Vec::with_capacity(writes.len()), Vec::new());
+        for ((_, write), attempt) in writes.iter().zip(attempts) {
+            results.push(attempt.as_ref().ok().copied());
+            if let Err(failed) = attempt {
+                retries.push(self.retry(WriteClass::Bulk, write.slot, message(write), deadline, failed));
+            }
+        }
+        let mut retried = join_all(retries).await.into_iter();
+        results.into_iter().map(|first| first.map(Ok).or_else(|| retried.next()).expect("a retry for each")).collect()
     }
 }

@@ -10,7 +10,7 @@ use granary_types::{Error, EventTime, FeatureValue, NamedFeatures, Needs, Target
 use crate::write::encoded_record::EncodedRecord;
 use crate::write::patch::FeatureRights;
 use crate::write::validate::resolve_targets;
-use crate::{Router, WriteAck, WriteClass};
+use crate::{Router, WriteAck};
 
 /// Updates some values of a record.
 #[derive(Debug, Clone, PartialEq)]
@@ -101,6 +101,6 @@ impl Router {
         let record = EncodedRecord { kind, identifier, event_time: event_time.unwrap_or(EventTime::MIN), row, named };
         let write = self.complete(&group, record, targets, command.write_id)?;
         self.meter_write(&write, began)?;
-        self.write(WriteClass::Plain, write.slot, write_to_wire(&write), deadline).await
+        self.write(write.slot, write_to_wire(&write), deadline).await
     }
 }

@@ -9,14 +9,12 @@ use granary_types::{Error, ErrorKind};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 
-/// The number of writes that are read before the client takes them.
-const READ_AHEAD_MAX: usize = 256;
 /// The number of jumps that are remembered. More than the number of writes without an outcome.
-const JUMPS_MAX: usize = 1 << 14;
+const JUMPS_MAX: usize = 1 << 15;
 
-/// The writes of files, until their end or the first row that cannot be parsed. Reading stops there, because the start of
+/// The writes of files with the positions of their rows, until their end or the first row that cannot be parsed. Reading stops there, because the start of
 /// the next row is unknown.
-pub(super) type Rows = Box<dyn Iterator<Item = Result<(Position, Write), Error>> + Send>;
+pub(super) type Rows = Box<dyn Iterator<Item = Result<(Vec<Position>, Write), Error>> + Send>;
 
 /// Where a write comes from.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -42,17 +40,18 @@ struct State {
 }
 
 impl FileReader {
-    /// Starts the thread. It is not a task, because the process could not exit while a task waits for standard input.
+    /// Starts the thread, which reads `read_ahead` writes before the client takes them. It is not a task, because the process could not exit while a task waits for standard input.
     #[expect(clippy::disallowed_methods, reason = "it reads a local file for the command line")]
-    pub(super) fn start(rows: Rows) -> anyhow::Result<(ReceiverStream<Write>, Self)> {
-        let (sender, writes) = mpsc::channel(READ_AHEAD_MAX);
+    pub(super) fn start(rows: Rows, read_ahead: usize) -> anyhow::Result<(ReceiverStream<Write>, Self)> {
+        let (sender, writes) = mpsc::channel(read_ahead);
         let reader = Self::default();
         let writer = reader.clone();
         let work = move || {
-            for (index, row) in (0..).zip(rows) {
+            let mut indexes = 0..;
+            for row in rows {
                 match row {
-                    Ok((position, write)) => {
-                        writer.add_position(index, position);
+                    Ok((positions, write)) => {
+                        positions.into_iter().zip(&mut indexes).for_each(|(at, index)| writer.add_position(index, at));
                         if sender.blocking_send(write).is_err() {
                             return;
                         }

@@ -1,18 +1,23 @@
-//! Converts the rows of a file, whose columns have the names of features, to puts.
+//! Converts the rows of a file, whose columns have the names of features, to records by column.
 
 use std::sync::{Arc, Once};
 use std::vec::IntoIter;
 
 use arrow::array::RecordBatch;
-use granary_client::{Put, Write};
-use granary_ingest::columns::{features_of, missing_features, values_of};
+use granary_client::{Records, Write};
+use granary_ingest::columns::{FeatureValues, features_of, missing_features, values_of};
 use granary_ingest::{CsvOptions, Format, InputFile, LocalZone, OpenFile, PartitionValues, RowReader};
 use granary_types::record::RawValue;
 use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureType, FeatureValue};
 
+use super::columns::column_of;
 use super::reader::{Position, Rows};
 use crate::commands::files::missing_features_warning;
 use crate::progress::Progress;
+
+/// The most rows, and bytes of values, that are sent together. A longer row is sent alone.
+const ROWS_MAX: usize = 512;
+const BYTES_MAX: usize = 1 << 20;
 
 /// Reads files as records of one feature group.
 #[derive(Clone)]
@@ -25,7 +30,7 @@ pub(super) struct RecordReader {
 }
 
 impl RecordReader {
-    /// Returns a put for each row of the file with this index.
+    /// Returns the rows of the file with this index.
     ///
     /// # Errors
     /// `Invalid` if the file is damaged, or its columns do not match the group.
@@ -40,30 +45,42 @@ impl RecordReader {
                 &self.group,
                 &columns.schema_ref().fields().iter().map(|it| it.name().as_str()).collect::<Vec<_>>(),
             )?;
-            self.to_puts(&columns)?;
+            self.values_of(&columns)?;
             let missing = missing_features(&self.group, |name| columns.column_by_name(name).is_some());
             if let Some(warning) = missing_features_warning(&missing.map(|it| it.name.as_str()).collect::<Vec<_>>()) {
                 self.warning.call_once(|| Progress::new().print(&warning));
             }
         }
         let last = Position { file: index, unit: if format.is_text() { "line" } else { "row" }, number: 0 };
-        let (lines, writes) = (Vec::new().into_iter(), Vec::new().into_iter());
-        Ok(Box::new(Records { reader: self.clone(), batches, partition, waiting: Vec::new(), writes, lines, last }))
+        let (waiting, lines) = (Vec::new(), Vec::new().into_iter());
+        Ok(Box::new(FileRecords { reader: self.clone(), batches, partition, waiting, lines, last }))
     }
 
-    fn to_puts(&self, batch: &RecordBatch) -> Result<Vec<Write>, Error> {
-        let mut columns = values_of(&self.group, batch, self.zone)?;
+    fn values_of(&self, batch: &RecordBatch) -> Result<Vec<FeatureValues<'_>>, Error> {
+        let columns = values_of(&self.group, batch, self.zone)?;
         for (feature, values) in &columns {
             values.iter().flatten().try_for_each(|value| check_integer_elements(feature, value))?;
         }
         let event_times = columns.iter().filter(|(feature, _)| feature.ordinal == self.group.event_time);
         let seconds = |time: &RawValue| EventTime::parse_seconds(&time.clone().into_texts().concat()).ok();
         EventTime::check_not_months(event_times.flat_map(|(_, times)| times).flatten().map_while(seconds))?;
-        let puts = (0..batch.num_rows()).map(|row| {
-            let values = columns.iter_mut().filter_map(|(feature, values)| Some((&feature.name, values[row].take()?)));
-            values.fold(Put::new(self.group.name.as_str()), |put, (name, value)| put.value(name.as_str(), value)).into()
-        });
-        Ok(puts.collect())
+        Ok(columns)
+    }
+
+    /// `None` if the rows cannot be sent together.
+    fn to_records(&self, batch: &RecordBatch) -> Result<Option<Records>, Error> {
+        let mut values = self.values_of(batch)?;
+        values.retain(|(_, values)| values.iter().any(Option::is_some));
+        // The router counts the rows by their first column, and refuses those without an identifier.
+        if values.is_empty() {
+            values.push((self.group.record_identifier_feature(), vec![None; batch.num_rows()]));
+        }
+        let columns: Option<Vec<_>> = values.iter().map(|(feature, values)| column_of(&feature.name, values)).collect();
+        let bytes = columns.iter().flatten().map(|column| column.values.byte_len()).sum::<usize>();
+        if batch.num_rows() > 1 && (columns.is_none() || bytes > BYTES_MAX) {
+            return Ok(None);
+        }
+        Ok(Some(Records::new(self.group.name.as_str(), columns.expect("a single value is of one kind"))))
     }
 }
 
@@ -76,27 +93,23 @@ fn check_integer_elements(feature: &Feature, value: &RawValue) -> Result<(), Err
     Ok(())
 }
 
-struct Records {
+struct FileRecords {
     reader: RecordReader,
     batches: RowReader,
     partition: PartitionValues,
     /// Parts of a batch that are not converted yet, the next part last.
     waiting: Vec<RecordBatch>,
-    writes: IntoIter<Write>,
     /// The lines of the batch's remaining rows, if the file has lines.
     lines: IntoIter<u64>,
     /// Of the last row that was returned.
     last: Position,
 }
 
-impl Iterator for Records {
-    type Item = Result<(Position, Write), Error>;
+impl Iterator for FileRecords {
+    type Item = Result<(Vec<Position>, Write), Error>;
 
     fn next(&mut self) -> Option<Self::Item> {
         loop {
-            if let Some(write) = self.writes.next() {
-                return Some(Ok((self.next_position(), write)));
-            }
             let batch = match self.waiting.pop() {
                 Some(batch) => batch,
                 None => match self.batches.next()? {
@@ -107,33 +120,31 @@ impl Iterator for Records {
                     Err(error) => return Some(Err(error)),
                 },
             };
-            if let Err(error) = self.convert(&batch) {
-                let Position { unit, number, .. } = self.next_position();
-                return Some(Err(Error::invalid(format!("{unit} {number}: {}", error.message))));
+            let rows = batch.num_rows();
+            let records = match rows {
+                0 => continue,
+                1..=ROWS_MAX => self.reader.to_records(&self.without_empty_unknown_columns(&batch)),
+                _ => Ok(None),
+            };
+            match records {
+                Ok(Some(records)) => {
+                    return Some(Ok(((0..rows).map(|_| self.next_position()).collect(), records.into())));
+                }
+                Err(error) if rows == 1 => {
+                    let Position { unit, number, .. } = self.next_position();
+                    return Some(Err(Error::invalid(format!("{unit} {number}: {}", error.message))));
+                }
+                // Either one row is invalid, or the rows do not fit together. Smaller batches find the row.
+                _ => self.waiting.extend([batch.slice(rows / 2, rows - rows / 2), batch.slice(0, rows / 2)]),
             }
         }
     }
 }
 
-impl Records {
+impl FileRecords {
     fn next_position(&mut self) -> Position {
         self.last.number = self.lines.next().unwrap_or(self.last.number + 1);
         self.last
-    }
-
-    /// Converts rows to `writes`, or splits them. Fails only for a single row.
-    fn convert(&mut self, batch: &RecordBatch) -> Result<(), Error> {
-        match self.reader.to_puts(&self.without_empty_unknown_columns(batch)) {
-            Ok(writes) => self.writes = writes.into_iter(),
-            Err(error) if batch.num_rows() <= 1 => return Err(error),
-            // Either one row is invalid, or the rows are too long together. Smaller batches find the row.
-            Err(_) => {
-                let half = batch.num_rows() / 2;
-                self.waiting.push(batch.slice(half, batch.num_rows() - half));
-                self.waiting.push(batch.slice(0, half));
-            }
-        }
-        Ok(())
     }
 
     /// A name in one JSON line is a column of its whole batch. It must not be blamed on the lines before.

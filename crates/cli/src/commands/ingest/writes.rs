@@ -60,7 +60,7 @@ pub(super) fn rows(opened: OpenFile, file: usize, describe: Describe) -> Result<
     let lines = lines.filter(|(_, line)| !line.as_ref().is_ok_and(|line| line.trim_ascii().is_empty()));
     let mut groups = Groups { describe, by_name: HashMap::new() };
     Ok(Box::new(lines.map(move |(number, line)| match line.and_then(|line| parse(&line, &mut groups)) {
-        Ok(write) => Ok((Position { file, unit: "line", number }, write)),
+        Ok(write) => Ok((vec![Position { file, unit: "line", number }], write)),
         Err(reason) => {
             // A group that cannot be described is no mistake of the line.
             let kind = reason.downcast_ref::<Error>().map_or(ErrorKind::Invalid, |error| error.kind);

@@ -1,13 +1,38 @@
-//! Converts the values of a column to and from their message, without copying texts and numbers of eight bytes.
+//! Converts columns to and from their messages, without copying texts and numbers of eight bytes.
 
 use granary_proto::convert::floats_from_wire;
 use granary_proto::v1;
 use granary_proto::v1::feature_column::Values as Wire;
 use granary_proto::v1::lists::Elements;
-use granary_router::{Blobs, Texts, Values};
+use granary_row::columns::{Blobs, PutColumn, Texts, Validity, Values};
 use granary_types::Error;
 
-pub(super) fn to_wire(values: Values) -> Wire {
+/// The message for the values of the feature called `name`.
+pub fn column_to_wire(name: String, present: Validity, values: Values) -> v1::FeatureColumn {
+    v1::FeatureColumn { name, present: present.into_bits().into(), values: Some(to_wire(values)) }
+}
+
+/// The column that a client has sent.
+///
+/// # Errors
+/// `Invalid` for a column without values, with too many or too few bits, or with floats that do not have four bytes each.
+pub fn column_from_wire(column: v1::FeatureColumn) -> Result<PutColumn, Error> {
+    let v1::FeatureColumn { name, present, values } = column;
+    let values = values.ok_or_else(|| Error::invalid(format!("the column of feature {name:?} has no values")))?;
+    let put = PutColumn::new(name, from_wire(values)?);
+    if present.is_empty() {
+        return Ok(put);
+    }
+    let records = put.values.len();
+    if present.len() != records.div_ceil(8) {
+        let message =
+            format!("{} bytes do not say which of {records} records have feature {:?}", present.len(), put.feature);
+        return Err(Error::invalid(message));
+    }
+    Ok(put.present((0..records).map(|record| present[record / 8] & (1 << (record % 8)) != 0)))
+}
+
+fn to_wire(values: Values) -> Wire {
     match values {
         Values::Doubles(values) => Wire::Doubles(v1::Doubles { values }),
         Values::Integers(values) => Wire::Integers(v1::Integers { values }),
@@ -22,9 +47,7 @@ pub(super) fn to_wire(values: Values) -> Wire {
     }
 }
 
-/// # Errors
-/// `Invalid` for floats that do not have four bytes each.
-pub(super) fn from_wire(values: Wire) -> Result<Values, Error> {
+fn from_wire(values: Wire) -> Result<Values, Error> {
     Ok(match values {
         Wire::Doubles(numbers) => Values::Doubles(numbers.values),
         Wire::Integers(numbers) => Values::Integers(numbers.values),
