@@ -7,6 +7,7 @@ use futures::{TryStreamExt, stream};
 use granary_client::{Delete, Ingest, Outcomes, Put, PutColumn, Records, Texts, Write};
 use granary_proto::v1::feature_store_client::FeatureStoreClient;
 use granary_proto::v1::{self, ingest_item};
+use granary_router::{IngestItem, IngestWrite, PutRecordsCommand};
 use granary_types::ErrorKind;
 use granary_types::record::RawValue;
 use tokio::io::copy_bidirectional;
@@ -189,4 +190,15 @@ async fn each_of_many_records_has_its_own_number_and_outcome() {
     let too_many = ingest.run(stream::iter([records("orders", orders(0..1_001, |id| id))]));
     let error = too_many.try_collect::<Vec<_>>().await.expect_err("more than a batch");
     assert!(error.message.contains("a batch has 1 to 1000 entries"), "{error}");
+}
+
+#[tokio::test]
+async fn a_skipped_record_that_the_item_does_not_have_ends_the_stream() {
+    let (cluster, router) = with_orders(granary_router::Settings::default()).await;
+    let records =
+        PutRecordsCommand { group: "orders".to_owned(), columns: orders(0..3, |id| id), ..Default::default() };
+    let item = IngestItem { number: 7, write: Ok(IngestWrite::Records { records: records.into(), skipped: vec![3] }) };
+    let error = router.ingest(stream::iter([Ok(item)])).try_collect::<Vec<_>>().await.expect_err("no such index");
+    assert!(error.message.starts_with("item 7: it has 3 records"), "{error}");
+    assert_eq!(cluster.accepted(), 0);
 }

@@ -193,7 +193,9 @@ impl<S: Stream<Item = Result<IngestItem, Error>> + Send + Unpin> IngestStream<S>
     async fn accept(&mut self, item: IngestItem) {
         let number = item.number;
         let last = match self.last.filter(|last| number <= *last) {
-            Some(last) => Err(Error::invalid(format!("the numbers of items must rise, got {number} after {last}"))),
+            Some(last) => Err(Error::invalid(format!(
+                "the numbers of items and their records must rise, got {number} after {last}"
+            ))),
             None => item.last_number(&self.router),
         };
         match last {

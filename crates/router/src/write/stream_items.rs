@@ -40,12 +40,15 @@ impl IngestItem {
     /// The number of the item's last write.
     ///
     /// # Errors
-    /// `Invalid` for no records or too many.
+    /// `Invalid` for no records or too many, and for a skipped record that the item does not have.
     pub(super) fn last_number(&self, router: &Router) -> Result<u64, Error> {
-        let Ok(IngestWrite::Records { records, .. }) = &self.write else { return Ok(self.number) };
-        router.check_batch(records.count())?;
-        let last = self.number.checked_add(records.count() as u64 - 1);
-        last.ok_or_else(|| Error::invalid(format!("the numbers of the records are too large: number={}", self.number)))
+        let Ok(IngestWrite::Records { records, skipped }) = &self.write else { return Ok(self.number) };
+        let (count, invalid) = (records.count(), |why: &str| Error::invalid(format!("item {}: {why}", self.number)));
+        router.check_batch(count).map_err(|error| invalid(&error.message))?;
+        if let Some(index) = skipped.iter().find(|index| **index as usize >= count) {
+            return Err(invalid(&format!("it has {count} records, so none with the index {index} can be skipped")));
+        }
+        self.number.checked_add(count as u64 - 1).ok_or_else(|| invalid("the numbers of its records are too large"))
     }
 
     /// Converts the item into its writes. Its last number must have been checked.
