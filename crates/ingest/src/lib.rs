@@ -16,7 +16,9 @@ mod source;
 mod time;
 
 pub use format::csv::{CsvEscape, CsvOptions};
-pub use format::json::{JsonMember, Literal, check_literal, parse_json_list, parse_json_record, parse_json_value};
+pub use format::json::{
+    JsonMember, Literal, check_literal, parse_json_list, parse_json_record, parse_json_value, without_later_literals,
+};
 pub use format::parquet::{check_calendar, is_int96, object_has_old_calendar, with_arrow_schema, with_exact_int96};
 pub use format::text::TextDecoder;
 pub use format::{Format, RECORD_BYTES_MAX, Rows, check_pandas_index};

@@ -93,6 +93,19 @@ def test_a_number_of_json_is_no_base64_and_no_integer_is_rounded(server, name, t
     assert subprocess.run(unreachable, capture_output=True, timeout=90).returncode == 4
 
 
+def test_a_wrong_literal_ends_an_ingest_at_its_own_line(server, name, tmp_path):
+    server.granary("define", f'CREATE FEATURE GROUP "{name}" (id Integral KEY, raw Bytes, j Json)')
+    path = tmp_path / "rows.jsonl"
+    for good, wrong, reason in [({"raw": "AP8="}, {"raw": 1234}, "Base64"), ({"j": ["1"]}, {"j": [1, True]}, "only in quotes")]:
+        path.write_text("\n".join(json.dumps({"id": line} | (wrong if line == 900 else good)) for line in range(1, 1_500)))
+        command = [binary(), "ingest", path, "--group", name, "--endpoint", server.endpoint]
+        done = subprocess.run(command, capture_output=True, text=True, timeout=90)
+        assert done.returncode == 2 and reason in done.stderr and "line 900: " in done.stderr, done
+        assert done.stdout.startswith("899 written, 0 refused"), done
+    done = subprocess.run([binary(), "load", name, path, "--endpoint", server.endpoint], capture_output=True, text=True, timeout=90)
+    assert done.returncode == 2 and "only in quotes" in done.stderr and "line 900" in done.stderr, done
+
+
 def test_no_integer_of_a_list_in_parquet_is_rounded(server, name, tmp_path):
     server.granary("define", f'CREATE FEATURE GROUP "{name}" (id Integral KEY, xs List<Fractional>)')
     pandas.DataFrame({"id": [1, 2], "xs": [[2**53], [1, 2**53 + 1]]}).to_parquet(tmp_path / "rows.parquet", index=False)

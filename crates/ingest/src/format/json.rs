@@ -5,7 +5,7 @@ use std::fmt;
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, ListBuilder, RecordBatch, RecordBatchOptions, StringArray, StringBuilder};
-use arrow::datatypes::{Field, Schema};
+use arrow::datatypes::{DataType, Field, Schema};
 use granary_types::record::RawValue;
 use granary_types::{Error, Feature, FeatureType, NumberText};
 use serde::Deserializer;
@@ -230,12 +230,31 @@ pub fn check_literal(feature: &Feature, literal: impl FnOnce() -> Literal) -> Re
 /// As [`check_literal`], for all values of a column of JSON lines.
 pub(crate) fn check_column_literals(feature: &Feature, column: &Field) -> Result<(), Error> {
     for (literal, key) in LITERAL_LINES {
-        if let Some(line) = column.metadata().get(key) {
-            check_literal(feature, || literal)
-                .map_err(|error| Error::invalid(format!("{} in line {line}", error.message)))?;
+        let Some(line) = column.metadata().get(key) else { continue };
+        let in_line = |problem: &str| Error::invalid(format!("{problem} in line {line}"));
+        check_literal(feature, || literal).map_err(|error| in_line(&error.message))?;
+        // The elements are texts by now, and would be stored as strings.
+        if feature.kind == FeatureType::Json && matches!(column.data_type(), DataType::List(_)) {
+            let problem = "takes a list of numbers or Booleans only in quotes, such as \"[1, 2]\", got one without";
+            return Err(in_line(&format!("feature {:?} {problem}", feature.name)));
         }
     }
     Ok(())
+}
+
+/// For the first rows of a batch of JSON lines, which end with `last_line`: forgets how later lines have written their values.
+pub fn without_later_literals(rows: &RecordBatch, last_line: u64) -> RecordBatch {
+    let is_later = |key: &String, line: &String| {
+        LITERAL_LINES.iter().any(|(_, known)| known == key) && line.parse().is_ok_and(|line: u64| line > last_line)
+    };
+    let fields = rows.schema_ref().fields().iter().map(|field| {
+        let mut field = Field::clone(field);
+        field.metadata_mut().retain(|key, line| !is_later(key, line));
+        field
+    });
+    let options = RecordBatchOptions::new().with_row_count(Some(rows.num_rows()));
+    let schema = Arc::new(Schema::new(fields.collect::<Vec<_>>()));
+    RecordBatch::try_new_with_options(schema, rows.columns().to_vec(), &options).expect("the types are the same")
 }
 
 /// Converts the valid JSON of the member `name` as [`parse_json_record`] does.

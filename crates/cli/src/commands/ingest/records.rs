@@ -6,7 +6,9 @@ use std::vec::IntoIter;
 use arrow::array::RecordBatch;
 use granary_client::{Records, Write};
 use granary_ingest::columns::{FeatureValues, features_of, missing_features, values_of};
-use granary_ingest::{CsvOptions, Format, InputFile, LocalZone, OpenFile, PartitionValues, RowReader};
+use granary_ingest::{
+    CsvOptions, Format, InputFile, LocalZone, OpenFile, PartitionValues, RowReader, without_later_literals,
+};
 use granary_types::record::RawValue;
 use granary_types::{Error, EventTime, Feature, FeatureGroup, FeatureType, FeatureValue};
 
@@ -123,7 +125,7 @@ impl Iterator for FileRecords {
             let rows = batch.num_rows();
             let records = match rows {
                 0 => continue,
-                1..=ROWS_MAX => self.reader.to_records(&self.without_empty_unknown_columns(&batch)),
+                1..=ROWS_MAX => self.reader.to_records(&self.without_traces_of_other_lines(&batch)),
                 _ => Ok(None),
             };
             match records {
@@ -147,8 +149,10 @@ impl FileRecords {
         self.last
     }
 
-    /// A name in one JSON line is a column of its whole batch. It must not be blamed on the lines before.
-    fn without_empty_unknown_columns(&self, batch: &RecordBatch) -> RecordBatch {
+    /// A name or a wrong literal in one JSON line belongs to a column of its whole batch. It must not be blamed on the lines before.
+    fn without_traces_of_other_lines(&self, batch: &RecordBatch) -> RecordBatch {
+        let last_line = self.lines.as_slice().get(batch.num_rows() - 1);
+        let batch = &without_later_literals(batch, last_line.copied().unwrap_or(u64::MAX));
         let is_needed = |index: &usize| {
             let is_feature = self.reader.group.schema.by_name(batch.schema_ref().field(*index).name()).is_some();
             is_feature || batch.column(*index).null_count() < batch.num_rows()
