@@ -168,6 +168,11 @@ impl FeatureStore for Stub {
         let answers = request.into_inner().map_ok(|request| {
             let mut response = IngestResponse::default();
             for IngestItem { number, write, .. } in request.items {
+                if let Some(ingest_item::Write::Records(records)) = &write
+                    && let Some(feature_column::Values::Texts(texts)) = &records.columns[0].values
+                {
+                    response.written.push(NumberRange { first: number, last: number + texts.lengths.len() as u64 - 1 });
+                }
                 let Some(ingest_item::Write::Put(put)) = write else { continue };
                 match ErrorKind::ALL.into_iter().map(kind_code).find(|code| *code == put.feature_group) {
                     Some(code) => {
