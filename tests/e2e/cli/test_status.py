@@ -99,7 +99,7 @@ def test_a_follower_without_memory_is_named(tmp_path):
         number = nodes["follower"]["node"]
         follower.stop()
         # With this cache, the follower keeps all records in memory.
-        follower.start("--set=memory.limit=128MiB", "--set=node.sled_cache_bytes=4GiB")
+        follower.start("--set=memory.limit=128MiB", "--set=node.row_cache_bytes=4GiB")
         assert not put()
         with concurrent.futures.ThreadPoolExecutor(8) as threads:
             fill = lambda _: follower.memory_mib() > 150 or put(TargetStores=["OnlineStore"])
