@@ -22,7 +22,6 @@ mod multiplexed_client;
 mod multiplexed_server;
 mod relay;
 mod response_body;
-mod retrying_channel;
 
 use std::collections::HashMap;
 use std::fmt;
@@ -48,7 +47,6 @@ pub use crate::method::Method;
 use crate::multiplexed_client::MultiplexedClient;
 pub use crate::multiplexed_server::Services;
 pub use crate::relay::Relay;
-pub use crate::retrying_channel::RetryingChannel;
 
 /// More addresses than any cluster has at a time. A pool that reaches this number drops its channels and starts over.
 const CHANNELS_MAX: usize = 1_024;

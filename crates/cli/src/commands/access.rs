@@ -16,6 +16,7 @@ use granary_types::Error;
 use serde_json::{Value, json};
 
 use super::{Context, print_error, time_text};
+use crate::client::AccessClient;
 use crate::output;
 use args::{AccessCommand, ExplainArgs, GrantArgs, ImportArgs};
 
@@ -33,12 +34,12 @@ pub(super) async fn run(context: &Context, command: AccessCommand, runtime: &Run
         AccessCommand::ExpireKey { id, expires } => keys::expire(context, id, expires.at_ms(runtime)).await,
         AccessCommand::Grant { grant, allow_unknown } => {
             let request = v1::GrantRequest { allow_unknown, ..grant_request(grant) };
-            let granted = client.access.clone().grant(request).await.map_err(|status| client.error(&status))?;
-            write_policy_names(*output, &granted.into_inner().policies, "stored")
+            let granted = client.call(AccessClient::grant, request).await?;
+            write_policy_names(*output, &granted.policies, "stored")
         }
         AccessCommand::Revoke(grant) => {
-            let revoked = client.access.clone().revoke(grant_request(grant)).await;
-            write_policy_names(*output, &revoked.map_err(|it| client.error(&it))?.into_inner().policies, "deleted")
+            let revoked = client.call(AccessClient::revoke, grant_request(grant)).await?;
+            write_policy_names(*output, &revoked.policies, "deleted")
         }
         AccessCommand::Put { name, file, allow_unknown, dry_run } => {
             put(context, v1::PutPolicyRequest { name: name.clone(), text: read(&file)?, allow_unknown, dry_run })
@@ -60,8 +61,7 @@ pub(super) async fn run(context: &Context, command: AccessCommand, runtime: &Run
             output.write_result(|| policy.text.clone(), || policy_json(policy))
         }
         AccessCommand::Delete { name } => {
-            let deleted = client.access.clone().delete_policy(v1::DeletePolicyRequest { name: name.clone() }).await;
-            deleted.map_err(|status| client.error(&status))?;
+            client.call(AccessClient::delete_policy, v1::DeletePolicyRequest { name: name.clone() }).await?;
             output.write_result(|| format!("policy {name} is deleted"), || json!({ "deleted": name }))
         }
         AccessCommand::Explain(args) => explain(context, args).await,
@@ -80,8 +80,8 @@ fn write_policy_names(output: output::Output, names: &[String], state: &str) -> 
 }
 
 async fn who_am_i(Context { client, output }: &Context) -> anyhow::Result<()> {
-    let response = client.access.clone().who_am_i(v1::WhoAmIRequest {}).await;
-    let v1::WhoAmIResponse { principal, roles, administrator } = response.map_err(|it| client.error(&it))?.into_inner();
+    let v1::WhoAmIResponse { principal, roles, administrator } =
+        client.call(AccessClient::who_am_i, v1::WhoAmIRequest {}).await?;
     let text = match (principal.is_empty(), administrator) {
         (true, _) => "anonymous: this server lets everybody do everything".to_owned(),
         (false, true) => format!("{}, an administrator", with_roles(&principal, &roles)),
@@ -95,16 +95,15 @@ fn with_roles(principal: &str, roles: &[String]) -> String {
 }
 
 async fn put(Context { client, .. }: &Context, request: v1::PutPolicyRequest) -> Result<(), Error> {
-    let response = client.access.clone().put_policy(request).await.map_err(|status| client.error(&status))?;
-    for warning in response.into_inner().warnings {
+    let response = client.call(AccessClient::put_policy, request).await?;
+    for warning in response.warnings {
         print_error(&format!("warning: {warning}"));
     }
     Ok(())
 }
 
 async fn list(Context { client, .. }: &Context) -> Result<v1::ListPoliciesResponse, Error> {
-    let response = client.access.clone().list_policies(v1::ListPoliciesRequest {}).await;
-    Ok(response.map_err(|status| client.error(&status))?.into_inner())
+    client.call(AccessClient::list_policies, v1::ListPoliciesRequest {}).await
 }
 
 fn list_text(output: output::Output, listed: &v1::ListPoliciesResponse) -> String {
@@ -127,9 +126,9 @@ async fn explain(Context { client, output }: &Context, args: ExplainArgs) -> any
     let ExplainArgs { who, action, resource, roles, source_ip } = args;
     let (resource, source_ip) = (resource.unwrap_or_default(), source_ip.map(|ip| ip.to_string()).unwrap_or_default());
     let request = v1::ExplainRequest { principal: who.clone(), roles, action, resource, source_ip };
-    let response = client.access.clone().explain(request).await.map_err(|status| client.error(&status))?;
+    let response = client.call(AccessClient::explain, request).await?;
     let v1::ExplainResponse { allowed, reason, statement_id, statement, roles, hidden_features, unwritable_features } =
-        response.into_inner();
+        response;
     let text = || {
         let decision =
             format!("{} for {}: {reason}", if allowed { "allowed" } else { "denied" }, with_roles(&who, &roles));

@@ -14,6 +14,7 @@ use serde_json::{Value, json};
 
 use super::global::Global;
 use super::{Context, hex, time_text};
+use crate::client::JobsClient;
 use crate::output::{self, Output};
 
 #[derive(Debug, Args)]
@@ -52,8 +53,8 @@ pub(super) async fn run(args: BackupArgs, config: &Config, runtime: &Runtime, gl
     match &args.command {
         BackupCommand::Status if config.object_store.url.is_none() && args.data_dir.is_none() => {
             let client = Context::for_long_calls(global)?.client;
-            let response = client.jobs.clone().describe_backup(DescribeBackupRequest {}).await;
-            show_status(&response.map_err(|status| client.error(&status))?.into_inner(), output)
+            let response = client.call(JobsClient::describe_backup, DescribeBackupRequest {}).await?;
+            show_status(&response, output)
         }
         BackupCommand::Status => {
             let warehouse = parts.read_only_warehouse(&parts.warehouse_url(data_dir)?).await?;

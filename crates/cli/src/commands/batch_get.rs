@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::consistency::ConsistencyArg;
 use super::{Context, record};
+use crate::client::StoreClient;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -35,8 +36,7 @@ pub(super) async fn run(context: &Context, args: BatchGetArgs) -> anyhow::Result
         _ => None,
     };
     let request = BatchGetRecordRequest { keys, consistency: Some(args.consistency.to_wire()) };
-    let response = context.client.store.clone().batch_get_record(request).await;
-    let response = response.map_err(|status| context.client.error(&status))?.into_inner();
+    let response = context.client.call(StoreClient::batch_get_record, request).await?;
     if let Some(columns) = columns {
         let lines: String = response.records.iter().map(|found| columns.line(&found.record)).collect();
         context.output.line(&(columns.header() + &lines))?;

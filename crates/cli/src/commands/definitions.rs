@@ -12,6 +12,7 @@ use serde_json::json;
 
 use super::global::Global;
 use super::{Context, feature_view, print_error, question};
+use crate::client::StoreClient;
 use crate::errors::Finding;
 use crate::output::{Output, counted, shell_word};
 
@@ -101,8 +102,7 @@ pub(super) async fn plan(context: &Context, args: PlanArgs) -> anyhow::Result<()
 }
 
 async fn request_plan(context: &Context, request: DefinitionsRequest) -> anyhow::Result<DefinitionPlan> {
-    let response = context.client.store.clone().plan_definitions(request).await;
-    Ok(response.map_err(|status| context.client.error(&status))?.into_inner())
+    Ok(context.client.call(StoreClient::plan_definitions, request).await?)
 }
 
 /// `--timeout` limits the plan and the change, but neither the question nor `--wait`.
@@ -122,10 +122,7 @@ pub(super) async fn apply(context: &Context, args: ApplyArgs, global: &Global) -
             question::ask(global, "apply this plan, with all that it drops")?;
         }
     }
-    let call = async {
-        let response = context.client.store.clone().apply_definitions(request).await;
-        anyhow::Ok(response.map_err(|status| context.client.error(&status))?.into_inner())
-    };
+    let call = async { anyhow::Ok(context.client.call(StoreClient::apply_definitions, request).await?) };
     let applied = global.within_timeout(call).await?;
     let mut text = if was_shown { String::new() } else { plan_text::changes(&applied) };
     text += &plan_text::summary("Applied", &applied);
@@ -140,8 +137,7 @@ pub(super) async fn apply(context: &Context, args: ApplyArgs, global: &Global) -
 }
 
 pub(super) async fn export(context: &Context, args: DirectoryArgs) -> anyhow::Result<()> {
-    let response = context.client.store.clone().export_definitions(ExportDefinitionsRequest {}).await;
-    let exported = response.map_err(|status| context.client.error(&status))?.into_inner();
+    let exported = context.client.call(StoreClient::export_definitions, ExportDefinitionsRequest {}).await?;
     let paths = directory::write(&args.directory, &exported.files)?;
     for warning in &exported.warnings {
         print_error(&format!("warning: {warning}"));

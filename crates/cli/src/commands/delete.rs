@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::put::{self, TargetArg};
 use super::{Context, hex};
+use crate::client::StoreClient;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -42,8 +43,7 @@ pub(super) async fn run(context: &Context, args: DeleteArgs) -> anyhow::Result<(
         ..DeleteRecordRequest::default()
     };
     request.set_mode(if args.hard { DeletionMode::Hard } else { DeletionMode::Soft });
-    let response = context.client.store.clone().delete_record(request).await;
-    let written = response.map_err(|status| context.client.error(&status))?.into_inner();
+    let written = context.client.call(StoreClient::delete_record, request).await?;
     let session = hex::encode(&written.session);
     context.output.write_result(
         || {

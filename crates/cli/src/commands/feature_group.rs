@@ -20,6 +20,7 @@ use super::quality::{CheckArgs, ExpectArgs};
 use super::revert::RevertArgs;
 use super::usage::UsageArgs;
 use super::{Context, time_text};
+use crate::client::StoreClient;
 use crate::output;
 
 #[derive(Debug, Subcommand)]
@@ -193,14 +194,12 @@ pub(super) async fn run(context: &Context, command: FeatureGroupCommand) -> anyh
 
 async fn create(context: &Context, args: CreateArgs) -> anyhow::Result<()> {
     let request = to_request(args)?;
-    let response = context.client.store.clone().create_feature_group(request).await;
-    let group = response.map_err(|status| context.client.error(&status))?.into_inner();
+    let group = context.client.call(StoreClient::create_feature_group, request).await?;
     context.output.write_result(|| format!("created feature group {}", group.name), || to_json(&group))
 }
 
 pub(super) async fn fetch(context: &Context, name: String) -> Result<FeatureGroup, Error> {
-    let response = context.client.store.clone().describe_feature_group(DescribeFeatureGroupRequest { name }).await;
-    Ok(response.map_err(|status| context.client.error(&status))?.into_inner())
+    context.client.call(StoreClient::describe_feature_group, DescribeFeatureGroupRequest { name }).await
 }
 
 async fn describe(context: &Context, name: String) -> anyhow::Result<()> {
@@ -214,8 +213,7 @@ pub(super) async fn fetch_all(context: &Context, name_contains: &str) -> Result<
     let mut page_token = String::new();
     loop {
         let request = ListFeatureGroupsRequest { name_contains: name_contains.to_owned(), limit: 0, page_token };
-        let response = context.client.store.clone().list_feature_groups(request).await;
-        let page = response.map_err(|status| context.client.error(&status))?.into_inner();
+        let page = context.client.call(StoreClient::list_feature_groups, request).await?;
         groups.extend(page.feature_groups);
         page_token = page.next_page_token;
         if page_token.is_empty() {
@@ -245,8 +243,7 @@ async fn list(context: &Context, name_contains: String) -> anyhow::Result<()> {
 }
 
 async fn update(context: &Context, args: UpdateArgs) -> anyhow::Result<()> {
-    let response = context.client.store.clone().update_feature_group(to_update(args)).await;
-    let group = response.map_err(|status| context.client.error(&status))?.into_inner();
+    let group = context.client.call(StoreClient::update_feature_group, to_update(args)).await?;
     context.output.write_result(|| to_text(&group), || to_json(&group))
 }
 
@@ -264,8 +261,7 @@ fn to_update(args: UpdateArgs) -> UpdateFeatureGroupRequest {
 
 async fn tag(context: &Context, args: TagArgs) -> anyhow::Result<()> {
     let request = UpdateTagsRequest { feature_group: args.name, set: tags_of(&args.tags)?, remove: args.remove };
-    let response = context.client.store.clone().update_tags(request).await;
-    let group = response.map_err(|status| context.client.error(&status))?.into_inner();
+    let group = context.client.call(StoreClient::update_tags, request).await?;
     let shown = || group.tags.iter().collect::<BTreeMap<_, _>>();
     let rows = || shown().into_iter().map(|(key, value)| vec![key.clone(), value.clone()]).collect::<Vec<_>>();
     context.output.write_result(|| output::table(&["tag", "value"], &rows()), || json!({ "tags": shown() }))
@@ -279,8 +275,7 @@ async fn annotate(context: &Context, args: AnnotateArgs) -> anyhow::Result<()> {
         set_parameters: tags_of(&args.parameters)?,
         remove_parameters: args.remove,
     };
-    let response = context.client.store.clone().update_feature_metadata(request).await;
-    let group = response.map_err(|status| context.client.error(&status))?.into_inner();
+    let group = context.client.call(StoreClient::update_feature_metadata, request).await?;
     let feature = group.features.iter().find(|feature| feature.name.eq_ignore_ascii_case(&args.feature));
     super::search::write_features(context.output, feature.map(|feature| (&group, feature)).as_slice())
 }
@@ -292,8 +287,7 @@ fn tags_of(tags: &[Assignment]) -> Result<HashMap<String, String>, Error> {
 
 async fn delete(context: &Context, name: String) -> anyhow::Result<()> {
     let request = DeleteFeatureGroupRequest { name: name.clone() };
-    let response = context.client.store.clone().delete_feature_group(request).await;
-    response.map_err(|status| context.client.error(&status))?;
+    context.client.call(StoreClient::delete_feature_group, request).await?;
     let table = without_version(&name);
     context.output.write_result(
         || format!("deleted feature group {name}; its history is kept until `granary offline drop {table}`"),

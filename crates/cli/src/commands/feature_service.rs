@@ -20,6 +20,7 @@ use serde_json::json;
 use super::quality::TimeArg;
 use super::selection::{SELECTION, SelectionArg, SelectionOptions, ServiceArg};
 use super::{Context, time_text};
+use crate::client::{QueryClient, StoreClient};
 use crate::errors::CheckFailed;
 use crate::output;
 
@@ -149,34 +150,48 @@ fn parse_percent(text: &str) -> Result<f64, String> {
 }
 
 pub(super) async fn run(context: &Context, command: FeatureServiceCommand, runtime: &Runtime) -> anyhow::Result<()> {
-    let mut store = context.client.store.clone();
     let response = match command {
         FeatureServiceCommand::Create { name, with, options, description } => {
             let selections = options.apply(with)?;
-            store.create_feature_service(CreateFeatureServiceRequest { name, selections, description }).await
+            context
+                .client
+                .call(
+                    StoreClient::create_feature_service,
+                    CreateFeatureServiceRequest { name, selections, description },
+                )
+                .await
         }
         FeatureServiceCommand::Update { name, with, options, description } => {
             let selections = options.apply(with)?;
-            store.update_feature_service(UpdateFeatureServiceRequest { name, selections, description }).await
+            context
+                .client
+                .call(
+                    StoreClient::update_feature_service,
+                    UpdateFeatureServiceRequest { name, selections, description },
+                )
+                .await
         }
         FeatureServiceCommand::Describe { service: ServiceArg { name, version } } => {
-            store.describe_feature_service(DescribeFeatureServiceRequest { name, version }).await
+            context
+                .client
+                .call(StoreClient::describe_feature_service, DescribeFeatureServiceRequest { name, version })
+                .await
         }
         FeatureServiceCommand::SetBaseline { service: ServiceArg { name, version }, training_set, ignore, .. } => {
             let training_set = training_set.unwrap_or_default();
             let request = SetBaselineRequest { feature_service: name, version, training_set, ignored_features: ignore };
-            context.client.query.clone().set_baseline(request).await
+            context.client.call(QueryClient::set_baseline, request).await
         }
         FeatureServiceCommand::Log { service: ServiceArg { name, version }, share, to, id_input } => {
             let [feature_group, id_input] = [to, id_input].map(Option::unwrap_or_default);
             let request = SetServingLogRequest { feature_service: name, version, share, feature_group, id_input };
-            store.set_serving_log(request).await
+            context.client.call(StoreClient::set_serving_log, request).await
         }
         FeatureServiceCommand::Skew(args) => return skew(context, args, runtime).await,
         FeatureServiceCommand::List { contains } => return list(context, contains.unwrap_or_default()).await,
         FeatureServiceCommand::Delete { service } => return delete(context, service).await,
     };
-    let service = response.map_err(|status| context.client.error(&status))?.into_inner();
+    let service = response?;
     context.output.write_result(|| to_text(&service), || to_json(&service))
 }
 
@@ -184,8 +199,7 @@ async fn skew(context: &Context, args: SkewArgs, runtime: &Runtime) -> anyhow::R
     let [since_us, until_us] = [args.since, args.until].map(|time| time.map(|time| time.micros(runtime)));
     let ServiceArg { name: feature_service, version } = args.service;
     let request = MeasureSkewRequest { feature_service, version, since_us, until_us };
-    let response = context.client.query.clone().measure_skew(request).await;
-    let report = response.map_err(|status| context.client.error(&status))?.into_inner();
+    let report = context.client.call(QueryClient::measure_skew, request).await?;
     let (summary, rows) = (granary_console::skew_summary(&report), granary_console::skew_rows(&report));
     let table = if rows.is_empty() { String::new() } else { output::table(&granary_console::SKEW_COLUMNS, &rows) };
     context.output.write_result(|| format!("{}: {summary}\n\n{table}", report.feature_service), || json!(report))?;
@@ -200,8 +214,7 @@ async fn list(context: &Context, name_contains: String) -> anyhow::Result<()> {
     let mut page_token = String::new();
     loop {
         let request = ListFeatureServicesRequest { name_contains: name_contains.clone(), limit: 0, page_token };
-        let response = context.client.store.clone().list_feature_services(request).await;
-        let page = response.map_err(|status| context.client.error(&status))?.into_inner();
+        let page = context.client.call(StoreClient::list_feature_services, request).await?;
         services.extend(page.feature_services);
         page_token = page.next_page_token;
         if page_token.is_empty() {
@@ -227,8 +240,7 @@ async fn list(context: &Context, name_contains: String) -> anyhow::Result<()> {
 
 async fn delete(context: &Context, ServiceArg { name, version }: ServiceArg) -> anyhow::Result<()> {
     let request = DeleteFeatureServiceRequest { name: name.clone(), version };
-    let response = context.client.store.clone().delete_feature_service(request).await;
-    response.map_err(|status| context.client.error(&status))?;
+    context.client.call(StoreClient::delete_feature_service, request).await?;
     let text = || match version {
         0 => format!("deleted feature service {name}"),
         version => format!("deleted version {version} of feature service {name}"),

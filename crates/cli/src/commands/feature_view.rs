@@ -19,6 +19,7 @@ use serde_json::json;
 
 use super::feature_group::{reference, view_sql};
 use super::{Context, feature_group, feature_service, statement, time_text};
+use crate::client::{JobsClient, StoreClient};
 use crate::output;
 use crate::progress::Progress;
 
@@ -77,8 +78,7 @@ pub(crate) struct ViewName {
 
 pub(super) async fn define(context: &Context, args: DefineArgs) -> anyhow::Result<()> {
     let request = DefineRequest { sql: statement::read(&args.sql).await? };
-    let defined =
-        context.client.store.clone().define(request).await.map_err(|it| context.client.error(&it))?.into_inner();
+    let defined = context.client.call(StoreClient::define, request).await?;
     for view in defined.feature_views.iter().filter(|_| !args.no_wait) {
         wait_until_ready(context, view).await?;
     }
@@ -156,7 +156,7 @@ async fn delete(context: &Context, name: String) -> anyhow::Result<()> {
         return Err(Error::invalid(message).into());
     }
     let request = DeleteFeatureGroupRequest { name: name.clone() };
-    context.client.store.clone().delete_feature_group(request).await.map_err(|it| context.client.error(&it))?;
+    context.client.call(StoreClient::delete_feature_group, request).await?;
     let mut text = format!("deleted feature view {name}");
     if view.schedule.is_some() {
         text += &format!("; its history is kept until `granary offline drop {}`", view.name);
@@ -166,23 +166,17 @@ async fn delete(context: &Context, name: String) -> anyhow::Result<()> {
 
 async fn status(context: &Context, name: &str) -> Result<FeatureViewStatus, Error> {
     let request = GetFeatureViewStatusRequest { name: name.to_owned() };
-    Ok(context
-        .client
-        .store
-        .clone()
-        .get_feature_view_status(request)
-        .await
-        .map_err(|it| context.client.error(&it))?
-        .into_inner())
+    context.client.call(StoreClient::get_feature_view_status, request).await
 }
 
 /// Waits for a repair, and shows its progress.
 async fn repair(context: &Context, name: &str, rebuild: bool) -> Result<(), Error> {
-    let (mut jobs, progress, mut shown) = (context.client.jobs.clone(), Progress::new(), String::new());
-    let mut call = Box::pin(jobs.repair_feature_view(RepairFeatureViewRequest { name: name.to_owned(), rebuild }));
+    let (progress, mut shown) = (Progress::new(), String::new());
+    let request = RepairFeatureViewRequest { name: name.to_owned(), rebuild };
+    let mut call = Box::pin(context.client.call(JobsClient::repair_feature_view, request));
     loop {
         if let Ok(result) = tokio::time::timeout(PROGRESS_INTERVAL, &mut call).await {
-            return result.map(drop).map_err(|status| context.client.error(&status));
+            return result.map(drop);
         }
         if let Some(text) = repair_progress(context, name).await.filter(|text| *text != shown) {
             progress.print(&format!("{name}: {text}"));
@@ -292,14 +286,7 @@ async fn list(context: &Context) -> anyhow::Result<()> {
 
 async fn verify(context: &Context, request: VerifyFeatureViewRequest) -> anyhow::Result<()> {
     let name = request.name.clone();
-    let found = context
-        .client
-        .jobs
-        .clone()
-        .verify_feature_view(request)
-        .await
-        .map_err(|it| context.client.error(&it))?
-        .into_inner();
+    let found = context.client.call(JobsClient::verify_feature_view, request).await?;
     let (compared, different) = (found.compared_entities, found.different_entities);
     let row = |ViewDifference { entity, feature, cut_off, served, expected }| {
         vec![entity, feature, cut_off, served, expected]

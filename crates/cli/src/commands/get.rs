@@ -7,6 +7,7 @@ use serde_json::json;
 
 use super::consistency::ConsistencyArg;
 use super::{Context, record};
+use crate::client::StoreClient;
 
 #[derive(Debug, Args)]
 #[command(after_help = super::consistency::HELP)]
@@ -31,8 +32,7 @@ pub(super) async fn run(context: &Context, mut args: GetArgs) -> anyhow::Result<
         feature_names: args.features,
         consistency: Some(args.consistency.to_wire()),
     };
-    let response = context.client.store.clone().get_record(request).await;
-    let response = response.map_err(|status| context.client.error(&status))?.into_inner();
+    let response = context.client.call(StoreClient::get_record, request).await?;
     if !response.found {
         let message = format!("no record {:?} in feature group {:?}", args.record, args.group);
         return Err(Error::new(ErrorKind::NotFound, message).into());

@@ -17,7 +17,7 @@ use super::assignment::{AssignedValue, Assignment, KeysArg};
 use super::consistency::ConsistencyArg;
 use super::selection::{SELECTION, SelectionArg, SelectionOptions, ServiceArg};
 use super::{Context, hex, rows};
-use crate::client::arrow_batches;
+use crate::client::{StoreClient, arrow_batches};
 use crate::output::preview::Preview;
 
 #[derive(Debug, Args)]
@@ -71,8 +71,7 @@ pub(super) async fn run(context: &Context, args: GetFeaturesArgs) -> anyhow::Res
         request_inputs: input_columns(args.input),
         at_us: args.at.map(EventTime::micros),
     };
-    let response = context.client.store.clone().get_features(request).await;
-    let response = response.map_err(|status| context.client.error(&status))?.into_inner();
+    let response = context.client.call(StoreClient::get_features, request).await?;
     let mut results = Vec::with_capacity(response.selections.len());
     for selection in &response.selections {
         // Computed features have no keys of their own.

@@ -24,7 +24,7 @@ use self::records::RecordReader;
 use super::files::bucket_opener;
 use super::global::Global;
 use super::hex;
-use crate::client::Client;
+use crate::client::{Client, StoreClient};
 use crate::output::Output;
 use crate::progress::Progress;
 
@@ -122,8 +122,7 @@ fn describe_from_thread(client: Client) -> writes::Describe {
 
 async fn describe(client: &Client, name: &str) -> Result<FeatureGroup, Error> {
     let request = DescribeFeatureGroupRequest { name: name.to_owned() };
-    let response = client.store.clone().describe_feature_group(request).await;
-    feature_group_from_wire(&response.map_err(|status| client.error(&status))?.into_inner())
+    feature_group_from_wire(&client.call(StoreClient::describe_feature_group, request).await?)
 }
 
 /// Counts the outcomes of the rows.

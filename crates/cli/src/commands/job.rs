@@ -10,6 +10,7 @@ use super::feature_view::runs;
 use super::job_wait::{to_json, wait};
 use super::offline::{deleted, maintenance};
 use super::{Context, load, purge, revert, time_text};
+use crate::client::JobsClient;
 use crate::output::Output;
 
 #[derive(Debug, Subcommand)]
@@ -43,19 +44,17 @@ pub(crate) enum JobCommand {
 }
 
 pub(super) async fn run(context: &Context, command: JobCommand) -> anyhow::Result<()> {
-    let mut jobs = context.client.jobs.clone();
-    let failed = |status| context.client.error(&status);
     match command {
         JobCommand::List { group, running, limit } => {
             let request = ListJobsRequest { feature_group: group.unwrap_or_default(), only_running: running, limit };
-            let listed = jobs.list_jobs(request).await.map_err(failed)?.into_inner().jobs;
+            let listed = context.client.call(JobsClient::list_jobs, request).await?.jobs;
             context.output.write_result(|| to_table(context.output, &listed), || listed.iter().map(to_json).collect())
         }
         JobCommand::Show { id } => {
-            show(context, jobs.get_job(GetJobRequest { id, wait_ms: 0 }).await.map_err(failed)?.get_ref())
+            show(context, &context.client.call(JobsClient::get_job, GetJobRequest { id, wait_ms: 0 }).await?)
         }
         JobCommand::Wait { id } => {
-            let job = jobs.get_job(GetJobRequest { id, wait_ms: 0 }).await.map_err(failed)?.into_inner();
+            let job = context.client.call(JobsClient::get_job, GetJobRequest { id, wait_ms: 0 }).await?;
             let job = wait(context, job).await?;
             show(context, &job)?;
             match (job.error, job.outcome) {
@@ -66,7 +65,7 @@ pub(super) async fn run(context: &Context, command: JobCommand) -> anyhow::Resul
         }
         JobCommand::Cancel { id } => {
             let job =
-                wait(context, jobs.cancel_job(CancelJobRequest { id }).await.map_err(failed)?.into_inner()).await?;
+                wait(context, context.client.call(JobsClient::cancel_job, CancelJobRequest { id }).await?).await?;
             show(context, &job)?;
             let too_late = || Error::new(ErrorKind::Conflict, format!("the job has {} meanwhile", job.state().word()));
             if job.state() == JobState::Cancelled { Ok(()) } else { Err(too_late().into()) }

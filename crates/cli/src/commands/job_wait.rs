@@ -9,9 +9,9 @@ use granary_runtime::Runtime;
 use granary_types::{Error, ErrorKind};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
-use tonic::{Response, Status};
 
 use super::{Context, time_text};
+use crate::client::JobsClient;
 use crate::progress::{Progress, Step};
 
 /// How long each call waits for the end of the job, and so how often the progress is shown.
@@ -33,10 +33,9 @@ pub(crate) struct DetachArgs {
 /// That of the call, or of a job that has ended without an outcome.
 pub(super) async fn outcome_of(
     context: &Context,
-    started: Result<Response<Job>, Status>,
+    job: Job,
     DetachArgs { detach }: DetachArgs,
 ) -> anyhow::Result<Option<Outcome>> {
-    let job = started.map_err(|status| context.client.error(&status))?.into_inner();
     if detach && job.error.is_none() {
         context.output.write_result(|| job.id.clone(), || to_json(&job))?;
         return Ok(None);
@@ -58,11 +57,11 @@ pub(super) async fn wait(context: &Context, mut job: Job) -> Result<Job, Error> 
     while job.state() == JobState::Running {
         show_progress(&mut bar, job.progress.as_ref());
         let request = GetJobRequest { id: job.id.clone(), wait_ms: POLL_INTERVAL.as_millis() as u32 };
-        let response = timeout(OUTAGE_MAX, context.client.jobs.clone().get_job(request)).await;
-        match response.unwrap_or_else(|_| Err(Status::unavailable("the query service does not respond"))) {
-            Ok(response) => (job, last_response) = (response.into_inner(), runtime.instant()),
-            Err(status) => {
-                let error = context.client.error(&status);
+        let response = timeout(OUTAGE_MAX, context.client.call(JobsClient::get_job, request)).await;
+        match response.unwrap_or_else(|_| Err(Error::new(ErrorKind::Unavailable, "the query service does not respond")))
+        {
+            Ok(response) => (job, last_response) = (response, runtime.instant()),
+            Err(error) => {
                 if !error.kind.is_temporary() || runtime.instant() >= last_response + OUTAGE_MAX {
                     let message = format!("{}; the job may go on, see `granary job wait {}`", error.message, job.id);
                     return Err(Error { message, ..error });

@@ -8,6 +8,7 @@ use granary_types::Error;
 use serde_json::json;
 
 use super::Context;
+use crate::client::QueryClient;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -31,8 +32,7 @@ pub(super) async fn run(context: &Context, args: LineageArgs) -> anyhow::Result<
         return Err(Error::invalid("give either --dot or --output json").into());
     }
     let request = GetLineageRequest { name: args.name.unwrap_or_default(), kind: args.kind.unwrap_or_default() };
-    let response = context.client.query.clone().get_lineage(request).await;
-    let lineage = response.map_err(|status| context.client.error(&status))?.into_inner();
+    let lineage = context.client.call(QueryClient::get_lineage, request).await?;
     context.output.write_result(|| if args.dot { dot(&lineage) } else { trees(&lineage) }, || json!(lineage))
 }
 

@@ -28,6 +28,7 @@ pub(super) use self::report::describe_outcome;
 use super::Context;
 use super::files::{ReadArgs, bucket_opener, encode, split};
 use super::job_wait::{DetachArgs, outcome_of};
+use crate::client::JobsClient;
 use crate::progress::{Progress, Step};
 
 #[derive(Debug, Args)]
@@ -146,8 +147,7 @@ fn calls(options: &LoadOptions, plan: &LoadResponse) -> Vec<(String, Vec<usize>)
 impl Loader<'_> {
     /// Asks which files the group knows.
     async fn plan(&self) -> anyhow::Result<LoadResponse> {
-        let response = self.context.client.jobs.clone().plan_load(self.options.clone()).await;
-        Ok(response.map_err(|status| self.context.client.error(&status))?.into_inner())
+        Ok(self.context.client.call(JobsClient::plan_load, self.options.clone()).await?)
     }
 
     async fn find_latest(&self, args: DistinctArgs) -> anyhow::Result<Option<LatestRows>> {
@@ -158,7 +158,7 @@ impl Loader<'_> {
     /// Loads the files with these indexes.
     async fn load(&self, id: &str, indexes: &[usize], job: DetachArgs) -> anyhow::Result<Option<Outcome>> {
         let started = self.context.client.repeat_throttled(async || self.upload(id, indexes).await).await?;
-        outcome_of(self.context, Ok(started), job).await
+        outcome_of(self.context, started.into_inner(), job).await
     }
 
     async fn upload(&self, id: &str, indexes: &[usize]) -> anyhow::Result<Response<Job>> {

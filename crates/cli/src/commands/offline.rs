@@ -27,6 +27,7 @@ use self::warehouse::{WarehouseArgs, WarehouseCommand};
 use super::global::Global;
 use super::job_wait::DetachArgs;
 use super::time_text;
+use crate::client::{JobsClient, QueryClient};
 use crate::output::{self, Output};
 
 #[derive(Debug, Subcommand)]
@@ -207,8 +208,8 @@ fn removal_text(removed_until_us: Option<i64>) -> String {
 async fn set_retention(request: SetRetentionRequest, global: &Global) -> anyhow::Result<()> {
     let client = super::Context::new(global)?.client;
     let SetRetentionRequest { feature_group, retention_seconds, .. } = request.clone();
-    let response = client.jobs.clone().set_retention(request).await.map_err(|status| client.error(&status))?;
-    let removed_until_us = response.into_inner().removed_until_us;
+    let response = client.call(JobsClient::set_retention, request).await?;
+    let removed_until_us = response.removed_until_us;
     Output::new(global.output).write_result(
         || format!("{feature_group}: rows are kept {}{}", retention_text(retention_seconds), removal_text(removed_until_us)),
         || json!({"feature_group": feature_group, "retention_seconds": retention_seconds, "removed_until_us": removed_until_us}),
@@ -217,8 +218,7 @@ async fn set_retention(request: SetRetentionRequest, global: &Global) -> anyhow:
 
 async fn show_status(request: OfflineStatusRequest, global: &Global) -> anyhow::Result<()> {
     let (client, only_deleted) = (super::Context::new(global)?.client, request.only_deleted);
-    let response = client.query.clone().offline_status(request).await;
-    let OfflineStatusResponse { tables, deleted } = response.map_err(|status| client.error(&status))?.into_inner();
+    let OfflineStatusResponse { tables, deleted } = client.call(QueryClient::offline_status, request).await?;
     let kept = (only_deleted || !deleted.is_empty()).then(|| deleted::to_text(&deleted));
     Output::new(global.output).write_result(
         || tables.iter().map(status_text).chain(kept).collect::<Vec<_>>().join("\n"),

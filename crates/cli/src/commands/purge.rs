@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::job_wait::{DetachArgs, outcome_of};
 use super::{Context, time_text};
+use crate::client::JobsClient;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -45,7 +46,8 @@ pub(super) async fn run(
         // Excel and PowerShell begin a file with a byte order mark.
         records.extend(text.trim_start_matches('\u{feff}').lines().filter(|line| !line.is_empty()).map(str::to_owned));
     }
-    let started = context.client.jobs.clone().purge(PurgeRequest { feature_group: group, records, backups }).await;
+    let started =
+        context.client.call(JobsClient::purge, PurgeRequest { feature_group: group, records, backups }).await?;
     let Some(Outcome::Purge(receipt)) = outcome_of(context, started, job).await? else { return Ok(()) };
     context.output.write_result(|| to_text(&receipt), || json!(receipt))
 }

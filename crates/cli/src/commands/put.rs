@@ -10,6 +10,7 @@ use serde_json::json;
 
 use super::assignment::Assignment;
 use super::{Context, hex};
+use crate::client::StoreClient;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
@@ -72,11 +73,12 @@ impl WriteArgs {
         if self.wait_for_views {
             let response = context
                 .client
-                .store
-                .clone()
-                .wait_for_views(WaitForViewsRequest { sessions: vec![written.session], timeout_ms: 0 })
+                .call(
+                    StoreClient::wait_for_views,
+                    WaitForViewsRequest { sessions: vec![written.session], timeout_ms: 0 },
+                )
                 .await;
-            if response.map_err(|status| context.client.error(&status))?.get_ref().views_pending {
+            if response?.views_pending {
                 return Err(
                     Error::new(ErrorKind::Unknown, "the record is written, but the views do not count it yet").into()
                 );
@@ -108,8 +110,7 @@ pub(super) async fn run(context: &Context, PutArgs { group, values, write }: Put
         ttl: write.ttl.map(super::ttl::TtlArg::to_wire),
         write_id: write_id.to_vec().into(),
     };
-    let response = context.client.store.clone().put_record(request).await;
-    let written = response.map_err(|status| context.client.error(&status))?.into_inner();
+    let written = context.client.call(StoreClient::put_record, request).await?;
     report(context, &group, write_id, &written)?;
     write.wait(context, written).await
 }
@@ -125,8 +126,7 @@ pub(super) async fn update(context: &Context, args: UpdateRecordArgs) -> anyhow:
         ttl: args.write.ttl.map(super::ttl::TtlArg::to_wire),
         write_id: write_id.to_vec().into(),
     };
-    let response = context.client.store.clone().update_record(request).await;
-    let written = response.map_err(|status| context.client.error(&status))?.into_inner();
+    let written = context.client.call(StoreClient::update_record, request).await?;
     report(context, &args.group, write_id, &written)?;
     args.write.wait(context, written).await
 }

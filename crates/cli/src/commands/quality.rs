@@ -15,6 +15,7 @@ use granary_types::EventTime;
 use serde_json::json;
 
 use super::{Context, sql, time_text};
+use crate::client::{QueryClient, StoreClient};
 use crate::errors::CheckFailed;
 use crate::output;
 
@@ -86,14 +87,13 @@ impl TimeArg {
 }
 
 pub(super) async fn expect(context: &Context, ExpectArgs { name, rules, clear }: ExpectArgs) -> anyhow::Result<()> {
-    let mut store = context.client.store.clone();
     let response = if rules.is_empty() && !clear {
-        store.describe_feature_group(DescribeFeatureGroupRequest { name }).await
+        context.client.call(StoreClient::describe_feature_group, DescribeFeatureGroupRequest { name }).await
     } else {
         let change = Some(Change::Expectations(Expectations { rules }));
-        store.update_feature_group(UpdateFeatureGroupRequest { name, change }).await
+        context.client.call(StoreClient::update_feature_group, UpdateFeatureGroupRequest { name, change }).await
     };
-    let rules = response.map_err(|status| context.client.error(&status))?.into_inner().expectations;
+    let rules = response?.expectations;
     let text = || if rules.is_empty() { "no expectations".to_owned() } else { rules.join("\n") };
     context.output.write_result(text, || json!({ "expectations": rules }))
 }
@@ -110,8 +110,7 @@ pub(super) async fn check(
         written_since_us: args.written_since.map(|time| time.micros(runtime)),
     };
     sql::wait_for_offline(context, &request.feature_group, timeout).await?;
-    let profile = context.client.query.clone().profile(request).await;
-    let profile = profile.map_err(|status| context.client.error(&status))?.into_inner();
+    let profile = context.client.call(QueryClient::profile, request).await?;
     context.output.write_result(|| to_text(&profile), || to_json(&profile))?;
     let drifted = profile.features.iter().filter(|feature| feature.has_drifted());
     let failed = profile.expectations.iter().filter(|result| result.state() == ExpectationState::Failed);

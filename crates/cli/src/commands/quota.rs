@@ -6,6 +6,7 @@ use granary_server::config::units::ByteCount;
 use serde_json::{Value, json};
 
 use super::Context;
+use crate::client::QuotasClient;
 
 const COLUMNS: [&str; 8] = ["scope", "name", "reads/s", "writes/s", "bytes/s", "queries", "jobs", "throttled/s"];
 
@@ -71,7 +72,6 @@ impl Owner {
 }
 
 pub(super) async fn run(Context { client, output }: &Context, command: QuotaCommand) -> anyhow::Result<()> {
-    let (mut service, failed) = (client.quotas.clone(), |status: tonic::Status| client.error(&status));
     let table = |quotas: &[Quota]| output.list(&COLUMNS[..7], &quotas.iter().map(quota_row).collect::<Vec<_>>());
     match command {
         QuotaCommand::Set(args) => {
@@ -84,11 +84,11 @@ pub(super) async fn run(Context { client, output }: &Context, command: QuotaComm
                 running_queries: args.running_queries,
                 running_jobs: args.running_jobs,
             };
-            service.set_quota(quota.clone()).await.map_err(failed)?;
+            client.call(QuotasClient::set_quota, quota.clone()).await?;
             output.write_result(|| table(std::slice::from_ref(&quota)), || quota_json(&quota))
         }
         QuotaCommand::List => {
-            let quotas = service.list_quotas(v1::ListQuotasRequest {}).await.map_err(failed)?.into_inner().quotas;
+            let quotas = client.call(QuotasClient::list_quotas, v1::ListQuotasRequest {}).await?.quotas;
             output.write_result(
                 || table(&quotas),
                 || json!({ "quotas": Value::from_iter(quotas.iter().map(quota_json)) }),
@@ -96,14 +96,14 @@ pub(super) async fn run(Context { client, output }: &Context, command: QuotaComm
         }
         QuotaCommand::Delete(owner) => {
             let request = v1::DeleteQuotaRequest { scope: owner.scope().into(), name: owner.name() };
-            service.delete_quota(request).await.map_err(failed)?;
+            client.call(QuotasClient::delete_quota, request).await?;
             output.write_result(
                 || format!("the quota of {} is deleted", owner.describe()),
                 || json!({ "deleted": owner.name() }),
             )
         }
         QuotaCommand::Usage => {
-            let usage = service.get_usage(v1::GetUsageRequest {}).await.map_err(failed)?.into_inner().usage;
+            let usage = client.call(QuotasClient::get_usage, v1::GetUsageRequest {}).await?.usage;
             let rows: Vec<_> = usage.iter().map(|usage| usage_row(usage, !output.is_csv())).collect();
             output.write_result(
                 || output.list(&COLUMNS, &rows),

@@ -8,6 +8,7 @@ use granary_types::Error;
 use serde_json::{Map, Value as Json, json};
 
 use super::Context;
+use crate::client::StoreClient;
 use crate::output;
 
 /// The columns of a group's records in CSV. A record names only the features that have values.
@@ -24,7 +25,6 @@ impl CsvColumns {
         if !output.is_csv() {
             return Ok(None);
         }
-        let (mut store, failed) = (client.store.clone(), |status| client.error(&status));
         let selection = v1::FeatureSelection {
             feature_group: group.to_owned(),
             feature_names: named.clone(),
@@ -33,10 +33,11 @@ impl CsvColumns {
         // A read of the null key returns only the columns.
         let keys = vec![v1::EntityKeys { record_identifiers: vec![String::new()], ..Default::default() }];
         let request = v1::GetFeaturesRequest { keys, selections: vec![selection], ..Default::default() };
-        let read = store.get_features(request).await.map_err(failed)?.into_inner().selections;
+        let read = client.call(StoreClient::get_features, request).await?.selections;
         let features: Vec<_> = read.into_iter().flat_map(|it| it.columns).map(|column| column.name).collect();
-        let described = store.describe_feature_group(v1::DescribeFeatureGroupRequest { name: group.to_owned() }).await;
-        let v1::FeatureGroup { key_features, record_identifier_feature, .. } = described.map_err(failed)?.into_inner();
+        let v1::FeatureGroup { key_features, record_identifier_feature, .. } = client
+            .call(StoreClient::describe_feature_group, v1::DescribeFeatureGroupRequest { name: group.to_owned() })
+            .await?;
         let mut names = if key_features.is_empty() { vec![record_identifier_feature] } else { key_features };
         names.retain(|key| !features.contains(key));
         *named = [names, features].concat();

@@ -10,6 +10,7 @@ use serde_json::json;
 use super::Context;
 use super::job_wait::{DetachArgs, outcome_of};
 use super::quality::TimeArg;
+use crate::client::JobsClient;
 use crate::output;
 
 #[derive(Debug, Args)]
@@ -43,7 +44,7 @@ pub(super) async fn run(context: &Context, args: RevertArgs, runtime: &Runtime) 
         principal: args.by.unwrap_or_default(),
         apply: args.apply,
     };
-    let started = context.client.jobs.clone().revert(request).await;
+    let started = context.client.call(JobsClient::revert, request).await?;
     let Some(Outcome::Revert(response)) = outcome_of(context, started, args.job).await? else { return Ok(()) };
     context.output.write_result(|| to_text(&response), || json!(response))?;
     Ok(check_restored(&response)?)

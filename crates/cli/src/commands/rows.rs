@@ -11,14 +11,12 @@ use std::path::{Path, PathBuf};
 use anyhow::Context as _;
 use arrow::array::RecordBatch;
 use clap::Args;
-use granary_proto::v1::ArrowBatch;
 use granary_server::config::Config;
 use granary_types::Error;
 use serde_json::json;
-use tonic::{Response, Status, Streaming};
 
 use super::Context;
-use crate::client::{Client, arrow_batches};
+use crate::client::{Client, RowStream, arrow_batches};
 use crate::output::preview::Preview;
 use crate::output::{Output, counted};
 use crate::progress::{Progress, Step};
@@ -45,9 +43,6 @@ pub(crate) struct ResultArgs {
     #[arg(skip)]
     pub(super) in_shell: bool,
 }
-
-/// The start of a response with rows.
-pub(super) type RowStream = Result<Response<Streaming<ArrowBatch>>, Status>;
 
 /// What has made the rows, with the SQL of the query or of the join's spine.
 #[derive(Debug, Clone, Copy)]

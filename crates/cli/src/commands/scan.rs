@@ -6,6 +6,7 @@ use serde_json::json;
 
 use super::global::Global;
 use super::{Context, print_error, record};
+use crate::client::StoreClient;
 use crate::output::{self, Output, counted};
 
 /// The default of `--limit` for text on a terminal.
@@ -62,8 +63,7 @@ pub(super) async fn list_records(Context { client, output }: &Context, args: Lis
         }
     };
     loop {
-        let response = client.store.clone().list_records(request.clone()).await;
-        let page = response.map_err(|status| client.error(&status))?.into_inner();
+        let page = client.call(StoreClient::list_records, request.clone()).await?;
         if output.is_csv() && request.page_token.is_empty() {
             output.line("record_identifier")?;
         }
@@ -90,8 +90,7 @@ pub(super) async fn run(context: &Context, mut args: ScanArgs, global: &Global) 
         let (record, expires_at) = (record::to_json(record), (!expires_at.is_empty()).then_some(expires_at));
         format!("{}\n", json!({ "record_identifier": record_identifier, "record": record, "expires_at": expires_at }))
     };
-    let response = client.store.clone().scan_records(request).await;
-    let mut pages = response.map_err(|status| client.error(&status))?.into_inner();
+    let mut pages = client.call(StoreClient::scan_records, request).await?;
     let failed = |status| anyhow::Error::from(client.stream_error(&status));
     if let Some(columns) = &columns {
         output.line(&columns.header())?;

@@ -12,6 +12,7 @@ use serde_json::json;
 use super::Context;
 use super::assignment::Assignment;
 use super::feature::type_name;
+use crate::client::StoreClient;
 use crate::output::Output;
 
 #[derive(Debug, Args)]
@@ -36,8 +37,7 @@ pub(crate) struct SearchArgs {
 pub(super) async fn run(context: &Context, args: SearchArgs) -> anyhow::Result<()> {
     let (mut request, mut hits) = (to_request(&args)?, Vec::new());
     loop {
-        let response = context.client.store.clone().search(request.clone()).await;
-        let page = response.map_err(|status| context.client.error(&status))?.into_inner();
+        let page = context.client.call(StoreClient::search, request.clone()).await?;
         for hit in page.hits {
             // Each hit has all features of its group, which would take much memory for wide groups.
             let mut group = hit.feature_group.unwrap_or_default();

@@ -13,6 +13,7 @@ use granary_types::{Error, ErrorKind};
 use serde_json::{Value, json};
 
 use super::{Context, time_text};
+use crate::client::SourcesClient;
 use crate::output::{self, counted};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -76,11 +77,10 @@ pub(crate) struct Limit {
 }
 
 pub(super) async fn run(context: &Context, command: SourceCommand, runtime: &Runtime) -> anyhow::Result<()> {
-    let (Context { client, output }, mut service) = (context, context.client.sources.clone());
-    let (failed, watch) = (|status: tonic::Status| client.error(&status), Watch { context, runtime });
+    let (Context { client, output }, watch) = (context, Watch { context, runtime });
     let changed = match command {
         SourceCommand::List => {
-            let all = service.list_sources(ListSourcesRequest {}).await.map_err(failed)?.into_inner().sources;
+            let all = client.call(SourcesClient::list_sources, ListSourcesRequest {}).await?.sources;
             let rows: Vec<_> = all.iter().map(row).collect();
             return output.write_result(
                 || output.list(&COLUMNS, &rows),
@@ -93,23 +93,24 @@ pub(super) async fn run(context: &Context, command: SourceCommand, runtime: &Run
         }
         SourceCommand::Wait { source, limit } => return watch.wait(&source.name, limit.within).await,
         SourceCommand::Replay { source, overwrite, limit } => {
-            let asked = service
-                .replay_source(ReplaySourceRequest { name: source.name, overwrites: overwrite })
-                .await
-                .map_err(failed)?;
-            return watch.replay(asked.get_ref(), limit.within).await;
+            let asked = client
+                .call(SourcesClient::replay_source, ReplaySourceRequest { name: source.name, overwrites: overwrite })
+                .await?;
+            return watch.replay(&asked, limit.within).await;
         }
         SourceCommand::Delete(Named { name }) => {
-            service.delete_source(SourceRequest { name: name.clone() }).await.map_err(failed)?;
+            client.call(SourcesClient::delete_source, SourceRequest { name: name.clone() }).await?;
             return output.write_result(|| format!("the source {name} is deleted"), || json!({ "deleted": name }));
         }
-        SourceCommand::Pause(Named { name }) => service.pause_source(SourceRequest { name }).await,
-        SourceCommand::Resume(Named { name }) => service.resume_source(SourceRequest { name }).await,
+        SourceCommand::Pause(Named { name }) => client.call(SourcesClient::pause_source, SourceRequest { name }).await,
+        SourceCommand::Resume(Named { name }) => {
+            client.call(SourcesClient::resume_source, SourceRequest { name }).await
+        }
         SourceCommand::Reset { source, start } => {
-            service.reset_source(ResetSourceRequest { name: source.name, start }).await
+            client.call(SourcesClient::reset_source, ResetSourceRequest { name: source.name, start }).await
         }
     };
-    let name = changed.map_err(failed)?.into_inner().name;
+    let name = changed?.name;
     let (status, is_settled) = watch.until(&name, SETTLE_TIMEOUT, |status| Ok(status.is_settled)).await?;
     let unconfirmed =
         if is_settled { "" } else { "the change is made, but no consumer has confirmed it for every partition\n" };
@@ -123,9 +124,7 @@ struct Watch<'a> {
 
 impl Watch<'_> {
     async fn status(&self, name: &str) -> Result<SourceStatus, Error> {
-        let response =
-            self.context.client.sources.clone().describe_source(SourceRequest { name: name.to_owned() }).await;
-        Ok(response.map_err(|status| self.context.client.error(&status))?.into_inner())
+        self.context.client.call(SourcesClient::describe_source, SourceRequest { name: name.to_owned() }).await
     }
 
     /// Returns the last status, and whether it has met the condition in time.

@@ -16,6 +16,7 @@ use granary_types::{Error, ErrorKind};
 use super::global::Global;
 use super::rows::{self, Origin, ResultArgs};
 use super::{Context, statement};
+use crate::client::QueryClient;
 
 /// Part of the timeout that is reserved for the network.
 const ANSWER_MARGIN: Duration = Duration::from_secs(1);
@@ -101,8 +102,7 @@ pub(super) async fn wait_for_offline(context: &Context, reads: &str, timeout: Du
     let time = timeout.saturating_sub((timeout / 5).min(ANSWER_MARGIN));
     let timeout_ms = u32::try_from(time.as_millis()).unwrap_or(u32::MAX).max(1);
     let request = WaitForOfflineRequest { feature_group: String::new(), timeout_ms, reads: reads.to_owned() };
-    let response = context.client.query.clone().wait_for_offline(request).await;
-    let waited = response.map_err(|status| context.client.error(&status))?.into_inner();
+    let waited = context.client.call(QueryClient::wait_for_offline, request).await?;
     if waited.caught_up {
         return Ok(());
     }

@@ -18,7 +18,7 @@ use tokio::time::Instant;
 
 use super::Context;
 use super::rows::{csv_lines, for_text, json_lines};
-use crate::client::arrow_batches;
+use crate::client::{QueryClient, arrow_batches};
 use crate::output::shell_word;
 
 /// The pause before the command subscribes again.
@@ -88,8 +88,7 @@ impl Tail<'_> {
         let client = &self.context.client;
         let (feature_group, feature_names) = (self.args.group.clone(), self.args.features.clone());
         let request = SubscribeRequest { feature_group, start: self.start.clone(), feature_names };
-        let mut messages =
-            client.query.clone().subscribe(request).await.map_err(|status| client.error(&status))?.into_inner();
+        let mut messages = client.call(QueryClient::subscribe, request).await?;
         while let Some(changes) = messages.message().await.map_err(|status| client.stream_error(&status))? {
             let is_done = changes.is_caught_up && self.args.until_caught_up;
             if !self.print(changes).await? || is_done {

@@ -22,8 +22,9 @@ use tokio_stream::wrappers::ReceiverStream;
 
 use super::assignment::Assignment;
 use super::files::bucket_opener;
-use super::rows::{self, Origin, RowStream};
+use super::rows::{self, Origin};
 use super::{Context, sql, statement};
+use crate::client::RowStream;
 use args::{SavedCommand, TrainingSetArgs};
 
 /// `wait_timeout` limits the wait for the offline store.

@@ -5,6 +5,7 @@ use granary_proto::v1::{FeatureUsage, GetGroupUsageRequest, GroupUsage, Principa
 use serde_json::json;
 
 use super::{Context, time_text};
+use crate::client::QueryClient;
 
 /// A cell of a table has at most so many names.
 const NAMES_MAX: usize = 8;
@@ -24,8 +25,7 @@ pub(crate) struct UsageArgs {
 
 pub(super) async fn run(context: &Context, UsageArgs { name, days }: UsageArgs) -> anyhow::Result<()> {
     let request = GetGroupUsageRequest { feature_group: name.clone().unwrap_or_default(), days };
-    let response = context.client.query.clone().get_group_usage(request).await;
-    let groups = response.map_err(|status| context.client.error(&status))?.into_inner().groups;
+    let groups = context.client.call(QueryClient::get_group_usage, request).await?.groups;
     match (name, groups.as_slice()) {
         (Some(_), [group]) => context.output.write_result(|| of_group(context, group), || json!(group)),
         _ => context.output.write_result(|| of_all(context, &groups), || json!(groups)),

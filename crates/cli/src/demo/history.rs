@@ -7,6 +7,7 @@ use granary_proto::v1::WaitForOfflineRequest;
 
 use super::Demo;
 use super::columns::integers;
+use crate::client::QueryClient;
 
 /// Much longer than the usual few seconds, for a busy machine.
 const CATCH_UP_TIMEOUT_MS: u32 = 240_000;
@@ -33,8 +34,7 @@ pub(super) async fn wait_until_caught_up(demo: &Demo, group: &str) -> anyhow::Re
         timeout_ms: CATCH_UP_TIMEOUT_MS,
         reads: String::new(),
     };
-    let response = demo.client.query.clone().wait_for_offline(request).await;
-    let response = response.map_err(|status| demo.client.error(&status))?.into_inner();
+    let response = demo.client.call(QueryClient::wait_for_offline, request).await?;
     if !response.caught_up {
         anyhow::bail!("the offline store did not catch up, {} events of {group} are pending", response.pending_events);
     }

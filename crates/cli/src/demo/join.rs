@@ -13,6 +13,7 @@ use super::history::Before;
 use super::input::{Input, Row};
 use super::offline::flights_once;
 use super::summary::{Summary, thousands};
+use crate::client::QueryClient;
 
 const FROM: &str = "2013-02-01T00:00:00Z";
 const TO: &str = "2013-03-01T00:00:00Z";
@@ -43,8 +44,7 @@ pub(super) async fn weather_at_departure(demo: &Demo, before: &Before, summary: 
     };
     let step = demo.progress.wait("joining weather to flights");
     let started = demo.runtime.instant();
-    let response = demo.client.query.clone().point_in_time_join(request).await;
-    let batches = demo.client.batches(response).await?;
+    let batches = demo.client.rows(QueryClient::point_in_time_join, request).await?;
     let took = started.elapsed();
     let rows: usize = batches.iter().map(RecordBatch::num_rows).sum();
     step.finish(&format!("{} rows in {:.1} s", thousands(rows), took.as_secs_f64()));

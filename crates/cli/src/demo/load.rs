@@ -16,6 +16,7 @@ use super::history::{Before, Rows, rows_of, wait_until_caught_up};
 use super::input::{Input, Row};
 use super::retry::Retry;
 use super::summary::{Summary, thousands};
+use crate::client::StoreClient;
 use crate::progress::Step;
 
 /// The number of records in one request, which has about 150 KB.
@@ -31,8 +32,8 @@ pub(super) type Acknowledged = HashMap<&'static str, usize>;
 pub(super) async fn create_groups(demo: &Demo) -> anyhow::Result<Before> {
     let mut before = Before::new();
     for input in [&demo.weather, &demo.flights] {
-        let created = demo.client.store.clone().create_feature_group(create_request(input)).await;
-        let rows = match created.map_err(|status| demo.client.error(&status)) {
+        let created = demo.client.call(StoreClient::create_feature_group, create_request(input)).await;
+        let rows = match created {
             Ok(_) => {
                 demo.progress.print(&format!("created feature group {}", input.group));
                 Rows::default()
@@ -64,8 +65,7 @@ fn create_request(input: &Input) -> CreateFeatureGroupRequest {
 /// `InUse` if the group has other features.
 async fn history_of_earlier_run(demo: &Demo, input: &Input) -> anyhow::Result<Rows> {
     let request = DescribeFeatureGroupRequest { name: input.group.to_owned() };
-    let group = demo.client.store.clone().describe_feature_group(request).await;
-    let group = group.map_err(|status| demo.client.error(&status))?.into_inner();
+    let group = demo.client.call(StoreClient::describe_feature_group, request).await?;
     if group.features != input.definitions() {
         let message = format!("feature group {} exists and has other features than the demo needs", input.group);
         return Err(Error::new(ErrorKind::InUse, message).into());
@@ -105,10 +105,10 @@ async fn put_batch(demo: &Demo, input: &Input, rows: &[Row], step: &Step) -> any
     let mut retry = Retry::new(demo);
     loop {
         let entries = pending.iter().map(|&index| entry(input, &rows[index], ids[index])).collect();
-        let response = demo.client.store.clone().batch_write_record(BatchWriteRecordRequest { entries }).await;
-        let error = match response.map_err(|status| demo.client.error(&status)) {
+        let response = demo.client.call(StoreClient::batch_write_record, BatchWriteRecordRequest { entries }).await;
+        let error = match response {
             Ok(response) => {
-                let errors = response.into_inner().errors;
+                let errors = response.errors;
                 let failed: Vec<usize> = errors.iter().map(|error| pending[error.entry as usize]).collect();
                 step.add(pending.len() - failed.len());
                 pending = failed;

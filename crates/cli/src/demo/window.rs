@@ -12,7 +12,7 @@ use super::check::{close, equal};
 use super::columns::floats;
 use super::input::Input;
 use super::summary::Summary;
-use crate::client::arrow_batches;
+use crate::client::{JobsClient, QueryClient, StoreClient, arrow_batches};
 
 const VIEW: &str = "recent_weather";
 const DEFINITION: &str = "CREATE FEATURE VIEW recent_weather AS SELECT origin, \
@@ -27,10 +27,9 @@ const CUT_OFF_US: i64 = 1_388_448_000_000_000;
 /// Defines the view on the existing history, and checks its values.
 pub(super) async fn last_week(demo: &Demo, summary: &mut Summary) -> anyhow::Result<()> {
     let (step, started) = (demo.progress.wait("filling a feature view"), demo.runtime.instant());
-    let error = |status| demo.client.error(&status);
-    demo.client.store.clone().define(v1::DefineRequest { sql: DEFINITION.to_owned() }).await.map_err(error)?;
+    demo.client.call(StoreClient::define, v1::DefineRequest { sql: DEFINITION.to_owned() }).await?;
     let repair = v1::RepairFeatureViewRequest { name: VIEW.to_owned(), rebuild: false };
-    demo.client.jobs.clone().repair_feature_view(repair).await.map_err(error)?;
+    demo.client.call(JobsClient::repair_feature_view, repair).await?;
     step.finish(&format!("ready in {:.1} s", started.elapsed().as_secs_f64()));
     summary.add_step("feature view: filled from the history", 0, "", started.elapsed());
 
@@ -57,8 +56,8 @@ async fn served(demo: &Demo, airport: &str) -> anyhow::Result<Option<f64>> {
         at_us: Some(CUT_OFF_US),
         ..Default::default()
     };
-    let response = demo.client.store.clone().get_features(request).await.map_err(|it| demo.client.error(&it))?;
-    first_value(&arrow_batches(&response.get_ref().selections.first().context("the response is empty")?.arrow)?)
+    let response = demo.client.call(StoreClient::get_features, request).await?;
+    first_value(&arrow_batches(&response.selections.first().context("the response is empty")?.arrow)?)
 }
 
 async fn in_training_set(demo: &Demo, airport: &str) -> anyhow::Result<Option<f64>> {
@@ -69,7 +68,7 @@ async fn in_training_set(demo: &Demo, airport: &str) -> anyhow::Result<Option<f6
         joins: vec![v1::JoinedFeatureGroup { feature_group, spine_key_column, ..Default::default() }],
         ..Default::default()
     };
-    first_value(&demo.client.batches(demo.client.query.clone().point_in_time_join(request).await).await?)
+    first_value(&demo.client.rows(QueryClient::point_in_time_join, request).await?)
 }
 
 fn first_value(batches: &[RecordBatch]) -> anyhow::Result<Option<f64>> {

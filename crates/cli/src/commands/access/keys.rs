@@ -6,6 +6,7 @@ use granary_proto::v1;
 use granary_runtime::Runtime;
 use serde_json::{Value, json};
 
+use crate::client::AccessClient;
 use crate::commands::quality::TimeArg;
 use crate::commands::{Context, time_text};
 
@@ -41,8 +42,7 @@ impl Expiry {
 }
 
 pub(super) async fn list(Context { client, output }: &Context) -> anyhow::Result<()> {
-    let response = client.access.clone().list_access_keys(v1::ListAccessKeysRequest {}).await;
-    let keys = response.map_err(|status| client.error(&status))?.into_inner().keys;
+    let keys = client.call(AccessClient::list_access_keys, v1::ListAccessKeysRequest {}).await?.keys;
     let header = ["id", "principal", "roles", "state", "expires", "last used"];
     output.write_result(
         || output.list(&header, &keys.iter().map(key_row).collect::<Vec<_>>()),
@@ -51,15 +51,14 @@ pub(super) async fn list(Context { client, output }: &Context) -> anyhow::Result
 }
 
 pub(super) async fn revoke(Context { client, output }: &Context, id: String) -> anyhow::Result<()> {
-    let response = client.access.clone().revoke_access_key(v1::RevokeAccessKeyRequest { id: id.clone() }).await;
-    response.map_err(|status| client.error(&status))?;
+    client.call(AccessClient::revoke_access_key, v1::RevokeAccessKeyRequest { id: id.clone() }).await?;
     let text = || format!("access key {id} is revoked; remove its line from the key file too");
     output.write_result(text, || json!({ "revoked": id }))
 }
 
 pub(super) async fn expire(Context { client, output }: &Context, id: String, at_ms: Option<u64>) -> anyhow::Result<()> {
     let request = v1::ExpireAccessKeyRequest { id: id.clone(), expires_at_ms: at_ms.unwrap_or(0) };
-    client.access.clone().expire_access_key(request).await.map_err(|status| client.error(&status))?;
+    client.call(AccessClient::expire_access_key, request).await?;
     let time = at_ms.map(time_text);
     let text = || match &time {
         Some(time) => format!("access key {id} expires at {time}"),

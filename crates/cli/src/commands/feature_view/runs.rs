@@ -8,6 +8,7 @@ use granary_types::{Error, EventTime};
 use serde_json::{Value, json};
 
 use super::{ViewName, facts_text};
+use crate::client::JobsClient;
 use crate::commands::job_wait::{DetachArgs, outcome_of};
 use crate::commands::quality::TimeArg;
 use crate::commands::{Context, time_text};
@@ -57,7 +58,7 @@ pub(in crate::commands) async fn backfill(
         to_s: args.to.micros(runtime).div_euclid(MICROS_PER_SECOND),
         replace: args.replace,
     };
-    let started = context.client.jobs.clone().backfill(request).await;
+    let started = context.client.call(JobsClient::backfill, request).await?;
     let Some(Outcome::Runs(response)) = outcome_of(context, started, args.job).await? else { return Ok(()) };
     let (text, json) = describe_outcome(&args.view.name, &response);
     context.output.write_result(|| text, || json)
@@ -78,9 +79,7 @@ pub(super) async fn list(context: &Context, RunsArgs { view, limit }: RunsArgs) 
 }
 
 pub(super) async fn fetch(context: &Context, name: &str, limit: u32) -> Result<ListViewRunsResponse, Error> {
-    let response =
-        context.client.jobs.clone().list_view_runs(ListViewRunsRequest { name: name.to_owned(), limit }).await;
-    Ok(response.map_err(|status| context.client.error(&status))?.into_inner())
+    context.client.call(JobsClient::list_view_runs, ListViewRunsRequest { name: name.to_owned(), limit }).await
 }
 
 /// Lines with the state, the next run, and the periods that have runs.

@@ -3,6 +3,7 @@
 use clap::Args;
 use granary_proto::v1::{AcceptDataLossRequest, AcceptDataLossResponse, LostEvents};
 
+use crate::client::JobsClient;
 use crate::commands::Context;
 use crate::output;
 
@@ -31,8 +32,7 @@ pub(super) async fn run(
     yes: bool,
 ) -> anyhow::Result<()> {
     let request = AcceptDataLossRequest { feature_group: group.clone(), dry_run: !yes };
-    let response = context.client.jobs.clone().accept_data_loss(request).await;
-    let response = response.map_err(|status| context.client.error(&status))?.into_inner();
+    let response = context.client.call(JobsClient::accept_data_loss, request).await?;
     context.output.write_result(|| text(&group, &response), || output::json_of_group(&group, &response))
 }
 

@@ -5,6 +5,7 @@ use granary_proto::v1::{DeletedFeatureGroup, DropFeatureGroupRequest, DropFeatur
 use indicatif::HumanBytes;
 use serde_json::{Value, json};
 
+use crate::client::JobsClient;
 use crate::commands::job_wait::{DetachArgs, outcome_of};
 use crate::commands::purge::backup_line;
 use crate::commands::{Context, time_text};
@@ -18,7 +19,7 @@ pub(super) async fn drop_groups(
     job: DetachArgs,
 ) -> anyhow::Result<()> {
     let request = DropFeatureGroupRequest { feature_group, id: id.unwrap_or(0), backups };
-    let started = context.client.jobs.clone().drop_feature_group(request).await;
+    let started = context.client.call(JobsClient::drop_feature_group, request).await?;
     let Some(Outcome::Drop(response)) = outcome_of(context, started, job).await? else { return Ok(()) };
     let (text, json) = describe_drop(&response);
     context.output.write_result(|| text, || json)

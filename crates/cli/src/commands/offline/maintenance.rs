@@ -9,6 +9,7 @@ use granary_server::config::units::parse_duration;
 use indicatif::HumanBytes;
 use serde_json::Value;
 
+use crate::client::JobsClient;
 use crate::commands::Context;
 use crate::commands::job_wait::{DetachArgs, outcome_of};
 use crate::output::json_of_group;
@@ -53,7 +54,8 @@ pub(super) async fn optimize(
     context: &Context,
     OptimizeArgs { group, dry_run, job }: OptimizeArgs,
 ) -> anyhow::Result<()> {
-    let started = context.client.jobs.clone().optimize(OptimizeRequest { feature_group: group.clone(), dry_run }).await;
+    let started =
+        context.client.call(JobsClient::optimize, OptimizeRequest { feature_group: group.clone(), dry_run }).await?;
     let Some(Outcome::Optimize(response)) = outcome_of(context, started, job).await? else { return Ok(()) };
     let (text, json) = describe_optimize(&group, &response);
     context.output.write_result(|| text, || json)
@@ -64,8 +66,10 @@ pub(super) async fn vacuum(
     VacuumArgs { group, grace, dry_run, job }: VacuumArgs,
 ) -> anyhow::Result<()> {
     let grace_ms = grace.map(|grace| u64::try_from(grace.as_millis()).unwrap_or(u64::MAX));
-    let started =
-        context.client.jobs.clone().vacuum(VacuumRequest { feature_group: group.clone(), grace_ms, dry_run }).await;
+    let started = context
+        .client
+        .call(JobsClient::vacuum, VacuumRequest { feature_group: group.clone(), grace_ms, dry_run })
+        .await?;
     let Some(Outcome::Vacuum(response)) = outcome_of(context, started, job).await? else { return Ok(()) };
     let (text, json) = describe_vacuum(&group, &response);
     context.output.write_result(|| text, || json)

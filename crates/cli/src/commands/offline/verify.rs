@@ -7,6 +7,7 @@ use granary_types::{Error, ErrorKind};
 use indicatif::HumanBytes;
 use serde_json::Value;
 
+use crate::client::JobsClient;
 use crate::commands::Context;
 use crate::commands::job_wait::{DetachArgs, outcome_of};
 use crate::output::json_of_group;
@@ -26,7 +27,8 @@ pub(crate) struct VerifyArgs {
 }
 
 pub(super) async fn run(context: &Context, VerifyArgs { group, job }: VerifyArgs) -> anyhow::Result<()> {
-    let started = context.client.jobs.clone().verify_table(VerifyTableRequest { feature_group: group.clone() }).await;
+    let started =
+        context.client.call(JobsClient::verify_table, VerifyTableRequest { feature_group: group.clone() }).await?;
     let Some(Outcome::Verify(response)) = outcome_of(context, started, job).await? else { return Ok(()) };
     let (text, json) = describe(&group, &response);
     context.output.write_result(|| text, || json)?;

@@ -6,14 +6,14 @@ use granary_proto::v1::{
 };
 use serde_json::{Value, json};
 
+use crate::client::QueryClient;
 use crate::commands::{Context, time_text};
 
 /// The most characters of the labels in a list. JSON and CSV have all.
 const LABELS_SHOWN: usize = 40;
 
 pub(super) async fn list(context: &Context) -> anyhow::Result<()> {
-    let listed = context.client.query.clone().list_training_sets(ListTrainingSetsRequest {}).await;
-    let sets = listed.map_err(|status| context.client.error(&status))?.into_inner().training_sets;
+    let sets = context.client.call(QueryClient::list_training_sets, ListTrainingSetsRequest {}).await?.training_sets;
     let text = || {
         let table = context.output.list(
             &["name", "rows", "labels", "table versions", "state", "created", "by"],
@@ -26,15 +26,13 @@ pub(super) async fn list(context: &Context) -> anyhow::Result<()> {
 }
 
 pub(super) async fn pin(context: &Context, name: String, pinned: bool) -> anyhow::Result<()> {
-    let set = context.client.query.clone().pin_training_set(PinTrainingSetRequest { name, pinned }).await;
-    let set = set.map_err(|status| context.client.error(&status))?.into_inner();
+    let set = context.client.call(QueryClient::pin_training_set, PinTrainingSetRequest { name, pinned }).await?;
     let verb = if pinned { "pinned" } else { "unpinned" };
     context.output.write_result(|| format!("{verb} {}: {}", set.name, versions(&set)), || to_json(&set))
 }
 
 pub(super) async fn delete(context: &Context, name: String) -> anyhow::Result<()> {
-    let set = context.client.query.clone().delete_training_set(TrainingSetName { name }).await;
-    let set = set.map_err(|status| context.client.error(&status))?.into_inner();
+    let set = context.client.call(QueryClient::delete_training_set, TrainingSetName { name }).await?;
     context.output.write_result(|| format!("deleted {}", set.name), || to_json(&set))
 }
 
