@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use tokio::sync::{Notify, OwnedSemaphorePermit, Semaphore};
 use tokio::time::{Instant, sleep_until, timeout_at};
 
-use crate::Median;
+use crate::Quantile;
 
 /// A round with fewer writes delays no request, because the node is not busy.
 const BUSY_WRITES: usize = 16;
@@ -111,12 +111,12 @@ struct State {
     /// When the next round starts, once its pause has begun.
     next_start: Option<Instant>,
     /// The time of a request.
-    median: Median,
+    median: Quantile,
 }
 
 impl State {
     fn new(now: Instant) -> Self {
-        let median = Median::new(ROUND_TIME_MIN, ROUND_TIME_MIN / 2..=ROUND_TIME_MAX);
+        let median = Quantile::median(ROUND_TIME_MIN, ROUND_TIME_MIN / 2..=ROUND_TIME_MAX);
         Self { round: 0, started: now, deadline: now, pending: 0, writes: 0, pauses: 0, next_start: None, median }
     }
 
@@ -197,7 +197,7 @@ mod tests {
     /// A round with one request, at a node whose requests take 8 ms.
     fn round_with(writes: usize) -> (State, Option<u64>, Instant) {
         let start = Instant::now();
-        let mut state = State { median: Median::new(8 * MS, MS..=ROUND_TIME_MAX), ..State::new(start) };
+        let mut state = State { median: Quantile::median(8 * MS, MS..=ROUND_TIME_MAX), ..State::new(start) };
         assert_eq!(state.must_wait_until(start), None, "a lone request waits for nothing");
         let round = state.join(start, 8 * MS);
         state.add_writes(round, writes);

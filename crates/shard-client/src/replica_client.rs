@@ -8,12 +8,13 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use granary_catalog::CatalogView;
-use granary_runtime::{Runtime, trace};
+use granary_runtime::{Quantile, Runtime, trace};
 use granary_transport::Channel;
 use granary_types::{Error, ErrorKind, NodeId, ShardId};
+use parking_lot::Mutex;
 use tokio::sync::watch;
 
-use crate::hedging::{LatencyEstimator, hedged};
+use crate::hedging::hedged;
 use crate::node_health::NodeHealth;
 use crate::replica_selector::ReplicaSelector;
 use crate::{Deadline, LeaderCache, Metrics, ReplicaCallError, ReplicaPolicy, RetryBudget, Settings};
@@ -57,7 +58,7 @@ pub struct ReplicaClient {
     health: Arc<NodeHealth>,
     retry_budget: RetryBudget,
     /// The latency of reads that may be hedged.
-    read_latency: LatencyEstimator,
+    hedge_after: Mutex<Quantile>,
     /// Counts the reads that any node may answer.
     turns: AtomicU64,
 }
@@ -74,7 +75,7 @@ impl ReplicaClient {
             leaders: LeaderCache::default(),
             health: NodeHealth::new(runtime, catalog.clone(), settings.clone()),
             retry_budget: RetryBudget::new(&settings, runtime.instant()),
-            read_latency: LatencyEstimator::new(settings.hedging.as_ref()),
+            hedge_after: settings.hedging.unwrap_or_default().first_delay().into(),
             turns: AtomicU64::default(),
             runtime: runtime.clone(),
             catalog,
@@ -305,10 +306,11 @@ impl ReplicaClient {
     ) -> Result<T, ReplicaCallError> {
         let Some(hedging) = &self.settings.hedging else { return first.await };
         let began = self.runtime.instant();
-        let (result, second_won) = hedged(&self.metrics, self.read_latency.hedge_after(hedging), first, second).await;
+        let hedge_after = self.hedge_after.lock().get();
+        let (result, second_won) = hedged(&self.metrics, hedge_after, first, second).await;
         // If the first call was cancelled, this is less than it would have taken, but still more than almost all take.
         let elapsed = began.elapsed();
-        self.read_latency.observe(elapsed);
+        self.hedge_after.lock().observe(elapsed);
         if second_won && elapsed >= hedging.after_max {
             // It may hang. Otherwise every call to it would take this long again.
             self.health.mark_unhealthy(node);

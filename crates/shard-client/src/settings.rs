@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use granary_runtime::Quantile;
+
 /// The settings. Two routers with the same settings behave the same.
 #[derive(Debug, Clone)]
 pub struct Settings {
@@ -43,6 +45,12 @@ pub struct Hedging {
     pub after_min: Duration,
     /// The longest delay, which also holds until reads have been measured.
     pub after_max: Duration,
+}
+
+impl Hedging {
+    pub(crate) fn first_delay(self) -> Quantile {
+        Quantile::new(0.95, self.after_max, self.after_min..=self.after_max)
+    }
 }
 
 impl Default for Hedging {

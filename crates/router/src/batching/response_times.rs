@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use granary_runtime::Median;
+use granary_runtime::Quantile;
 use parking_lot::Mutex;
 
 /// A response is late after so many times the median, within these limits.
@@ -15,11 +15,11 @@ const LATE_MAX: Duration = Duration::from_millis(200);
 
 /// The times of the responses of all nodes.
 #[derive(Debug)]
-pub(crate) struct ResponseTimes(Mutex<Median>);
+pub(crate) struct ResponseTimes(Mutex<Quantile>);
 
 impl Default for ResponseTimes {
     fn default() -> Self {
-        Self(Median::new(LATE_MIN / MEDIANS, LATE_MIN / MEDIANS..=LATE_MAX / MEDIANS).into())
+        Self(Quantile::median(LATE_MIN / MEDIANS, LATE_MIN / MEDIANS..=LATE_MAX / MEDIANS).into())
     }
 }
 
