@@ -34,7 +34,11 @@ const fn row(name: &'static str, op: Op, in_flight: usize, records: u64) -> Row 
 }
 
 const fn beside_puts(name: &'static str, cluster: Cluster, per_second: u32) -> Row {
-    row(name, Op::Granary(cluster, granary::Op::Scheduled(Writes::Puts { per_second })), SCHEDULED_IN_FLIGHT, 1)
+    row(name, gets_beside(cluster, per_second), SCHEDULED_IN_FLIGHT, 1)
+}
+
+const fn gets_beside(cluster: Cluster, puts_per_second: u32) -> Op {
+    Op::Granary(cluster, granary::Op::Scheduled(Writes::Puts { per_second: puts_per_second }))
 }
 
 const RECORD: granary::Op = granary::Op::Record { level: Linearizable };
@@ -87,6 +91,9 @@ const PUTS: granary::Op = granary::Op::PutMany { records: 100 };
 pub(crate) const PROCESSES_GET: Op = Op::Granary(Processes, RECORD);
 pub(crate) const PROCESSES_GET_100: Op = Op::Granary(Processes, COLUMNS);
 pub(crate) const PROCESSES_PUT: Op = Op::Granary(Processes, granary::Op::Put);
+pub(crate) const PROCESSES_PUT_100: Op = Op::Granary(Processes, PUTS);
+pub(crate) const PROCESSES_QUIET_GETS: Op = gets_beside(Processes, 0);
+pub(crate) const PROCESSES_GETS_BESIDE_PUTS: Op = gets_beside(Processes, 500);
 pub(crate) const STREAM_GET: Op = Op::Granary(Processes, granary::Op::Stream(stream_client::Op::Record));
 pub(crate) const STREAM_GET_100: Op =
     Op::Granary(Processes, granary::Op::Stream(stream_client::Op::Columns { records: 100 }));
@@ -180,7 +187,7 @@ pub(crate) const ROWS: &[Row] = &[
     row("disk: three Raft logs, 100 records an entry", RAFT_LOGS, 8, 100),
     row("echo: gRPC call as large as a put of 100 through a bare relay", RELAY_PUT_100, 8, 100),
     row("granary: put 100", PUT_100, 8, 100),
-    row("separate processes: put 100", Op::Granary(Processes, PUTS), 8, 100),
+    row("separate processes: put 100", PROCESSES_PUT_100, 8, 100),
     row("granary: put 100 by column", PUT_COLUMNS, 8, 100),
     row("direct client: put 100", DIRECT_PUT_100, 8, 100),
     row("direct client: put 100 by column", DIRECT_PUT_COLUMNS, 8, 100),
