@@ -48,6 +48,7 @@ pub(super) fn put_pair(out: &mut Vec<u8>, key: &[u8], value: &[u8]) {
 }
 
 /// Takes a field from bytes whose checksum is verified.
+#[inline]
 pub(super) fn take_field<'a>(rest: &mut &'a [u8]) -> &'a [u8] {
     let len = decode_varint(rest).expect("the part has passed its checksum");
     let (field, after) = rest.split_at(len as usize);
@@ -56,8 +57,21 @@ pub(super) fn take_field<'a>(rest: &mut &'a [u8]) -> &'a [u8] {
 }
 
 /// The pairs of a part whose checksum is verified.
-pub(super) fn pairs(mut rest: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
+fn pairs(mut rest: &[u8]) -> impl Iterator<Item = (&[u8], &[u8])> {
     std::iter::from_fn(move || (!rest.is_empty()).then(|| (take_field(&mut rest), take_field(&mut rest))))
+}
+
+/// The first bytes of a key as a number. They include the slot, so they nearly always decide the order of two keys.
+#[inline]
+pub(super) fn key_start(key: &[u8]) -> u64 {
+    let padded = || std::array::from_fn(|position| key.get(position).copied().unwrap_or(0));
+    u64::from_be_bytes(key.first_chunk().copied().unwrap_or_else(padded))
+}
+
+/// The first of [`pairs`] whose key is at or after `key`.
+pub(super) fn seek<'a>(part: &'a [u8], key: &[u8]) -> Option<(&'a [u8], &'a [u8])> {
+    let wanted = (key_start(key), key);
+    pairs(part).find(|(found, _)| (key_start(found), *found) >= wanted)
 }
 
 /// Takes the next of [`pairs`], which shares the part's memory.

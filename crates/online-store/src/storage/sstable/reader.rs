@@ -15,7 +15,7 @@ use crate::error::Error;
 pub(crate) struct Sstable {
     pub(crate) reference: Reference,
     pub(super) file: Arc<OpenFile>,
-    pub(super) partitions: Vec<Arc<Partition>>,
+    pub(super) partitions: Vec<Partition>,
 }
 
 /// What a snapshot says about an SSTable.
@@ -33,11 +33,19 @@ pub(crate) struct Reference {
 }
 
 /// Consecutive blocks that share an index.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(super) struct Partition {
+    /// Of the last key. A search then seldom reads the key itself.
+    key_start: u64,
     pub(super) last_key: Bytes,
     pub(super) index: Extent,
-    pub(super) cached_index: OnceLock<Bytes>,
+    cached_index: Arc<OnceLock<Bytes>>,
+}
+
+impl Partition {
+    pub(super) fn new(last_key: Bytes, index: Extent) -> Self {
+        Self { key_start: format::key_start(&last_key), last_key, index, cached_index: Arc::default() }
+    }
 }
 
 /// The block that a series of lookups has read last. The sorted keys of a load find their cells in one block after the other.
@@ -82,9 +90,8 @@ impl Sstable {
             footers.push(footer);
         }
         let pairs = footers.iter_mut().rev().flat_map(|footer| std::iter::from_fn(|| format::take_pair(footer)));
-        let partition =
-            |(last_key, index)| Partition { last_key, index: Extent::decode(index), cached_index: OnceLock::new() };
-        Ok(Self { reference, file, partitions: pairs.map(partition).map(Arc::new).collect() })
+        let partition = |(last_key, index)| Partition::new(last_key, Extent::decode(index));
+        Ok(Self { reference, file, partitions: pairs.map(partition).collect() })
     }
 
     pub(crate) fn number(&self) -> u64 {
@@ -103,19 +110,20 @@ impl Sstable {
         if !format::may_contain(format::take_field(&mut blocks), hash) {
             return Ok(None);
         }
-        let (_, block) = format::pairs(blocks).find(|(last, _)| *last >= key).expect("the last block has the last key");
+        let (_, block) = format::seek(blocks, key).expect("the last block has the last key");
         let address = (self.number(), Extent::decode(block));
         if last_block.address != address {
             *last_block = LastBlock { address, pairs: self.file.read(address.1)? };
         }
         // A copy, because a cached cell must not keep its block in memory.
-        Ok(format::pairs(&last_block.pairs)
-            .find(|(found, _)| *found == key)
+        Ok(format::seek(&last_block.pairs, key)
+            .filter(|(found, _)| *found == key)
             .map(|(_, cell)| Bytes::copy_from_slice(cell)))
     }
 
     fn partition_of(&self, key: &[u8]) -> usize {
-        self.partitions.partition_point(|partition| *partition.last_key < *key)
+        let wanted = (format::key_start(key), key);
+        self.partitions.partition_point(|partition| (partition.key_start, &*partition.last_key) < wanted)
     }
 
     fn index_of<'a>(&self, partition: &'a Partition) -> Result<Cow<'a, Bytes>, Error> {

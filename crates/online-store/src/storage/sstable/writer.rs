@@ -1,6 +1,6 @@
 //! Writes an SSTable. After a footer, the writer can append later keys, so a sorted load makes one file for each replica.
 
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use bytes::Bytes;
 use xxhash_rust::xxh3::xxh3_64;
@@ -113,7 +113,7 @@ impl SstableWriter {
             format::put_field(&mut self.buffer, &format::filter_of(&std::mem::take(&mut self.hashes)));
             self.buffer.append(&mut self.blocks);
             let (last_key, index) = (Bytes::copy_from_slice(&self.last_key), self.end_part());
-            self.table.partitions.push(Arc::new(Partition { last_key, index, cached_index: OnceLock::new() }));
+            self.table.partitions.push(Partition::new(last_key, index));
         }
     }
 
