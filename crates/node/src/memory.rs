@@ -1,15 +1,15 @@
 //! Divides the node's memory among its replicas.
 //!
 //! Each replica gets the same part, because slots are hashed and so the shards are alike. When the process as a whole
-//! runs short of memory, the row caches shrink step by step, as they are the only part that is merely useful.
+//! runs short of memory, the row cache shrinks step by step, as it is the only part that is merely useful.
 
 use granary_consensus::Settings as RaftSettings;
 use granary_online_store::Settings as StoreSettings;
 use granary_runtime::{MemoryPressure, MemoryUse};
 
-/// What is left of the row caches under constant pressure, in percent.
+/// What is left of the row cache under constant pressure, in percent.
 const CACHE_PERCENT_MIN: usize = 10;
-/// By how much they shrink at a time, and grow again afterwards, in percent of their full size.
+/// By how much it shrinks at a time, and grows again afterwards, in percent of its full size.
 const SHRINK_STEP: usize = 10;
 const GROW_STEP: usize = 1;
 
@@ -25,34 +25,28 @@ const SNAPSHOT_ENTRIES_MIN: u64 = 200;
 const SNAPSHOT_BYTES_MIN: u64 = 512 << 10;
 const APPEND_BYTES_MIN: usize = 64 << 10;
 
-/// The memory of the replicas of a node.
+/// Decides how large the row cache is.
 #[derive(Debug)]
-pub(crate) struct ReplicaMemory {
-    all: StoreSettings,
+pub(crate) struct RowCacheSize {
+    full_bytes: usize,
     process: MemoryUse,
-    cache_percent: usize,
+    percent: usize,
 }
 
-impl ReplicaMemory {
-    /// `all` is what the stores of all replicas may use together.
-    pub(crate) fn new(all: StoreSettings, process: MemoryUse) -> Self {
-        Self { all, process, cache_percent: 100 }
+impl RowCacheSize {
+    pub(crate) fn new(full_bytes: usize, process: MemoryUse) -> Self {
+        Self { full_bytes, process, percent: 100 }
     }
 
-    /// Adjusts the row caches to the memory that the process uses. Called at regular intervals.
-    pub(crate) fn adjust_caches(&mut self) {
-        self.cache_percent = match self.process.pressure() {
-            MemoryPressure::Normal => (self.cache_percent + GROW_STEP).min(100),
+    /// The next size in bytes, for the memory that the process uses. Called at regular intervals.
+    pub(crate) fn adjust(&mut self) -> usize {
+        self.percent = match self.process.pressure() {
+            MemoryPressure::Normal => (self.percent + GROW_STEP).min(100),
             MemoryPressure::High | MemoryPressure::Critical => {
-                self.cache_percent.saturating_sub(SHRINK_STEP).max(CACHE_PERCENT_MIN)
+                self.percent.saturating_sub(SHRINK_STEP).max(CACHE_PERCENT_MIN)
             }
         };
-    }
-
-    /// The settings of each store if there are `replicas` of them.
-    pub(crate) fn share(&self, replicas: usize) -> StoreSettings {
-        let share = share(self.all, replicas);
-        StoreSettings { row_cache_bytes: share.row_cache_bytes / 100 * self.cache_percent, ..share }
+        self.full_bytes / 100 * self.percent
     }
 }
 
@@ -64,7 +58,6 @@ pub(crate) fn share(all: StoreSettings, replicas: usize) -> StoreSettings {
         checkpoint_bytes: all.checkpoint_bytes / replicas,
         churn_bytes: all.churn_bytes / replicas,
         index_cache_bytes: all.index_cache_bytes / replicas,
-        row_cache_bytes: all.row_cache_bytes / replicas,
         change_log_budget_bytes: all.change_log_budget_bytes.div_ceil(replicas as u64),
         ..all
     }
@@ -92,19 +85,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn replicas_share_the_memory_of_the_node_and_caches_shrink_first() {
-        let all = StoreSettings { row_cache_bytes: 6_000, change_log_budget_bytes: 900, ..StoreSettings::default() };
+    fn replicas_share_the_memory_of_the_node() {
+        let all = StoreSettings { change_log_budget_bytes: 900, ..StoreSettings::default() };
+        let each = share(all, 3);
+        assert_eq!((each.memtable_bytes, each.change_log_budget_bytes), (all.memtable_bytes / 3, 300));
+    }
+
+    #[test]
+    fn the_row_cache_shrinks_under_pressure_and_grows_again() {
         let process = MemoryUse::new(1_000);
-        let mut memory = ReplicaMemory::new(all, process.clone());
-        let full = memory.share(3);
-        assert_eq!((full.row_cache_bytes, full.change_log_budget_bytes), (2_000, 300));
-        assert_eq!(full.memtable_bytes, all.memtable_bytes / 3);
+        let mut size = RowCacheSize::new(2_000, process.clone());
+        assert_eq!(size.adjust(), 2_000);
         process.record(850);
-        (0..20).for_each(|_| memory.adjust_caches());
-        assert_eq!(memory.share(3), StoreSettings { row_cache_bytes: 200, ..full }, "nothing else shrinks");
+        assert_eq!((0..20).map(|_| size.adjust()).min(), Some(200));
         process.record(500);
-        (0..100).for_each(|_| memory.adjust_caches());
-        assert_eq!(memory.share(3), full);
+        assert_eq!((0..100).map(|_| size.adjust()).max(), Some(2_000));
     }
 
     #[test]

@@ -12,7 +12,7 @@ use futures::future::BoxFuture;
 use granary_auth::AccessControl;
 use granary_catalog::CatalogView;
 use granary_consensus::{ConsensusService, Group, PeerPool, Role, SharedLog};
-use granary_online_store::CheckpointerThread;
+use granary_online_store::{CheckpointerThread, RowCache};
 use granary_proto::internal::ProcessProblem;
 use granary_proto::internal::usage_ledger_server::UsageLedgerServer;
 use granary_proto::internal::{
@@ -446,6 +446,7 @@ impl Start {
             sweep_turn: Arc::new(Semaphore::new(1)),
             queued_bytes: Arc::new(Semaphore::new(settings.queued_bytes_max)),
             rounds: Arc::new(Rounds::new(Semaphore::MAX_PERMITS)),
+            row_cache: RowCache::new(settings.shard.row_cache_bytes, runtime.random_id() as u64),
             settings: Settings::clone(&settings),
             cluster: self.cluster,
             node: self.node,

@@ -19,7 +19,7 @@ use futures::FutureExt;
 use futures::future::join_all;
 use granary_catalog::{CatalogView, RaftGroup};
 use granary_consensus::{ConsensusService, GroupSpec, Member, PeerPool, SharedLog};
-use granary_online_store::{CheckpointerThread, Progress, ShardStore};
+use granary_online_store::{CheckpointerThread, Progress, RowCache, ShardStore};
 use granary_runtime::{Rounds, Runtime, TaskKind};
 use granary_types::mutants::{Mutant, is_planted};
 use granary_types::{ClusterId, NodeId, ReplicaId, ShardId, with_causes};
@@ -29,7 +29,7 @@ use tokio::sync::Semaphore;
 use crate::engine::NodeEngine;
 use crate::local_catalog::{LocalCatalog, raft_member};
 use crate::membership::identity::{self, Identity};
-use crate::memory::{self, ReplicaMemory};
+use crate::memory::{self, RowCacheSize};
 use crate::orchestrator::Orchestrator;
 use crate::reclaim::Reclaimer;
 use crate::replica::registry::{ReplicaState, Replicas};
@@ -112,6 +112,7 @@ pub(crate) struct Supervisor {
     pub(crate) logs: SharedLog,
     /// Empty in a simulation.
     pub(crate) checkpointers: Vec<CheckpointerThread>,
+    pub(crate) row_cache: Arc<RowCache>,
     pub(crate) engine: Arc<NodeEngine>,
     pub(crate) reclaimer: Arc<Reclaimer>,
     pub(crate) peers: Arc<PeerPool>,
@@ -175,13 +176,13 @@ impl Supervisor {
 
     /// Divides the memory among the replicas and updates the metrics, until shutdown.
     async fn account(&self) {
-        let mut memory = ReplicaMemory::new(self.settings.shard, self.settings.memory.clone());
+        let mut cache_size = RowCacheSize::new(self.settings.shard.row_cache_bytes, self.settings.memory.clone());
         let mut skipped_exports = 0;
         while !self.runtime.sleep_or_shutdown(self.runtime.aligned(HEALTH_INTERVAL)).await {
             let (view, replicas) = (self.catalog.view(), self.replicas.all());
-            memory.adjust_caches();
+            self.row_cache.resize(cache_size.adjust());
             self.metrics.refusals.end_periods(self.runtime.instant());
-            let share = memory.share(self.assigned(&view).count());
+            let share = memory::share(self.settings.shard, self.assigned(&view).count());
             for replica in &replicas {
                 replica.set_memory(share, self.settings.memory.percent());
                 replica.queue().bulk.update(replicas.len());
@@ -204,10 +205,10 @@ impl Supervisor {
     async fn export_metrics(&self, replicas: Vec<Arc<Replica>>) {
         let shards: Vec<_> = replicas.iter().map(|replica| replica.shard()).collect();
         let (metrics, queued) = (Arc::clone(&self.metrics), Arc::clone(&self.queued_bytes));
-        let (settings, logs) = (self.settings.clone(), self.logs.clone());
+        let (settings, logs, cache) = (self.settings.clone(), self.logs.clone(), Arc::clone(&self.row_cache));
         let export = move || {
             replica_metrics::export(&metrics, &replicas);
-            memory_metrics::export(&metrics, &settings, &replicas, &queued, &logs);
+            memory_metrics::export(&metrics, &settings, &replicas, &queued, &logs, &cache);
         };
         if let Err(error) = self.runtime.blocking(export).await {
             tracing::warn!(%error, "update the metrics of the replicas");
@@ -376,11 +377,8 @@ impl Supervisor {
     ) -> Result<Arc<ShardStore>, Error> {
         let position = (spec.group.0 as usize).checked_rem(self.checkpointers.len());
         let (thread, dir) = (position.map(|position| self.checkpointers[position].clone()), spec.dir.join("sstables"));
-        let cipher = self.settings.consensus.cipher.clone();
-        let open = move || match &thread {
-            Some(thread) => ShardStore::open_with(&dir, settings, thread, cipher),
-            None => ShardStore::open_stepped(&dir, settings, cipher),
-        };
+        let (cache, cipher) = (Arc::clone(&self.row_cache), self.settings.consensus.cipher.clone());
+        let open = move || ShardStore::open_with(&dir, settings, thread.as_ref(), cache, cipher);
         let store = self.runtime.background().blocking(open).await??;
         if self.runtime.is_simulated() {
             self.step_in_simulated_time(Arc::clone(&store));

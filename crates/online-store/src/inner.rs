@@ -15,6 +15,7 @@ use crate::state_machine::group_cells::ForgottenUntil;
 use crate::state_machine::slots::Slots;
 use crate::state_machine::views::OpenViews;
 use crate::storage::checkpointer_state::{CheckpointerState, Driver, Worker};
+use crate::storage::row_cache::RowCache;
 use crate::storage::rows::Rows;
 use crate::storage::sstable::set::SstableSet;
 use crate::{Error, Settings};
@@ -76,6 +77,7 @@ impl Inner {
         window: DedupWindow,
         driver: Driver,
         large_merges: Arc<Semaphore>,
+        cache: Arc<RowCache>,
         cipher: Option<Cipher>,
     ) -> Result<Self, Error> {
         Ok(Self {
@@ -92,7 +94,7 @@ impl Inner {
             change_log_bytes: AtomicU64::new(0),
             held_bytes: AtomicU64::new(0),
             is_read_only: AtomicBool::new(false),
-            rows: Rows::open(dir, &settings, cipher)?,
+            rows: Rows::open(dir, &settings, cache, cipher)?,
             checkpointer: Mutex::default(),
             driver,
             worker: Mutex::default(),
@@ -138,9 +140,6 @@ impl Inner {
     pub(crate) fn set_settings(&self, settings: Settings) {
         let previous = std::mem::replace(&mut *self.settings.write(), settings);
         self.rows.directory.usage.index_bytes_max.store(settings.index_cache_bytes, Ordering::Relaxed);
-        if previous.row_cache_bytes != settings.row_cache_bytes {
-            self.rows.cache.resize(settings.row_cache_bytes);
-        }
         if previous.memtable_bytes < settings.memtable_bytes {
             self.capacity.notify_waiters();
         }

@@ -50,4 +50,5 @@ pub use state_machine::outbox::outbox_bytes_max;
 pub use state_machine::restore::check_restore_piece;
 pub use state_machine::sources::merge_partition_states;
 pub use state_machine::views::OpenView;
+pub use storage::row_cache::RowCache;
 pub use store::{EngineState, ShardStore, Status};

@@ -25,7 +25,7 @@ use crate::state_machine::dedup::DedupWindow;
 use crate::state_machine::deleted_groups::DeletedGroupsStatus;
 use crate::storage::checkpointer_state::{CheckpointerState, Driver};
 use crate::storage::engine_rows::EngineRows;
-use crate::{Error, Settings};
+use crate::{Error, RowCache, Settings};
 
 /// The status of a replica's store.
 #[derive(Debug, Clone)]
@@ -66,8 +66,6 @@ pub struct Status {
     pub engine: EngineState,
     /// The cells that were missing, wrong or surplus in attached trees since the store was opened.
     pub repaired_cells: u64,
-    /// Bytes of rows cached for reads.
-    pub row_cache_bytes: usize,
     /// Why the store has failed, if it has. The replica must stop.
     pub failure: Option<Error>,
 }
@@ -100,36 +98,7 @@ impl ShardStore {
     /// `File` if the directory cannot be created or listed.
     pub fn open(dir: &Path, settings: Settings, cipher: Option<Cipher>) -> Result<Arc<Self>, Error> {
         let thread = CheckpointerThread::start().map_err(|error| granary_store::Error::Io(error.to_string()))?;
-        Self::open_with(dir, settings, &thread, cipher)
-    }
-
-    /// Like [`Self::open`], but the checkpointer runs on a thread that stores share.
-    ///
-    /// # Errors
-    /// Those of `open`.
-    pub fn open_with(
-        dir: &Path,
-        settings: Settings,
-        thread: &CheckpointerThread,
-        cipher: Option<Cipher>,
-    ) -> Result<Arc<Self>, Error> {
-        Self::open_with_window(dir, settings, thread, DedupWindow::OF_FORMAT, cipher)
-    }
-
-    /// Like [`Self::open_with`], but with another window of remembered ids, which makes it a different state machine.
-    /// Only for this crate's tests, which could not fill the real window.
-    #[doc(hidden)]
-    pub fn open_with_window(
-        dir: &Path,
-        settings: Settings,
-        thread: &CheckpointerThread,
-        window: DedupWindow,
-        cipher: Option<Cipher>,
-    ) -> Result<Arc<Self>, Error> {
-        let inner =
-            Arc::new(Inner::open(dir, settings, window, thread.driver(), Arc::clone(&thread.large_merges), cipher)?);
-        thread.add(Arc::clone(&inner));
-        Ok(Arc::new(Self { inner }))
+        Self::open_with(dir, settings, Some(&thread), RowCache::new(settings.row_cache_bytes, 0), cipher)
     }
 
     /// Like [`Self::open`], but without a thread: the checkpointer only works during [`Self::step`], and in functions
@@ -138,9 +107,41 @@ impl ShardStore {
     /// # Errors
     /// Those of `open`.
     pub fn open_stepped(dir: &Path, settings: Settings, cipher: Option<Cipher>) -> Result<Arc<Self>, Error> {
-        let inner =
-            Inner::open(dir, settings, DedupWindow::OF_FORMAT, Driver::Steps, Arc::new(Semaphore::new(1)), cipher)?;
-        Ok(Arc::new(Self { inner: Arc::new(inner) }))
+        Self::open_with(dir, settings, None, RowCache::new(settings.row_cache_bytes, 0), cipher)
+    }
+
+    /// Like [`Self::open`] or, without a thread, [`Self::open_stepped`]. Several stores can share the thread and the cache.
+    ///
+    /// # Errors
+    /// Those of `open`.
+    pub fn open_with(
+        dir: &Path,
+        settings: Settings,
+        thread: Option<&CheckpointerThread>,
+        cache: Arc<RowCache>,
+        cipher: Option<Cipher>,
+    ) -> Result<Arc<Self>, Error> {
+        Self::open_with_window(dir, settings, thread, cache, DedupWindow::OF_FORMAT, cipher)
+    }
+
+    /// Like [`Self::open_with`], but with another window of remembered ids, which makes it a different state machine.
+    /// Only for this crate's tests, which could not fill the real window.
+    #[doc(hidden)]
+    pub fn open_with_window(
+        dir: &Path,
+        settings: Settings,
+        thread: Option<&CheckpointerThread>,
+        cache: Arc<RowCache>,
+        window: DedupWindow,
+        cipher: Option<Cipher>,
+    ) -> Result<Arc<Self>, Error> {
+        let (driver, large_merges) = match thread {
+            Some(thread) => (thread.driver(), Arc::clone(&thread.large_merges)),
+            None => (Driver::Steps, Arc::new(Semaphore::new(1))),
+        };
+        let inner = Arc::new(Inner::open(dir, settings, window, driver, large_merges, cache, cipher)?);
+        thread.inspect(|thread| thread.add(Arc::clone(&inner)));
+        Ok(Arc::new(Self { inner }))
     }
 
     /// Gives the store a tree that nothing else writes to, whatever pairs the tree has. The checkpointer makes the tree
@@ -389,7 +390,6 @@ impl ShardStore {
             index_cache_bytes: directory.usage.index_bytes.load(Ordering::Relaxed),
             engine,
             repaired_cells,
-            row_cache_bytes: inner.rows.cache.bytes(),
             failure: inner.failure(),
         }
     }

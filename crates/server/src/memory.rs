@@ -7,9 +7,9 @@
 //! | service | part | percent of its memory |
 //! |---|---|---|
 //! | node | change logs, while the object store is away | 30 |
-//! | | the storage engine's cache | 10 |
+//! | | the storage engine's cache | 5 |
 //! | | memtables | 10 |
-//! | | row caches | 10 |
+//! | | row cache | 15 |
 //! | | ids of recent writes | 10 |
 //! | | writes that wait for consensus | 8 |
 //! | | indexes of the SSTables | 5 |

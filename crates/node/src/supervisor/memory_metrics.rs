@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use granary_consensus::SharedLog;
-use granary_online_store::outbox_bytes_max;
+use granary_online_store::{RowCache, outbox_bytes_max};
 use tokio::sync::Semaphore;
 
 use crate::memory::{WRITE_ID_BYTES, share};
@@ -17,6 +17,7 @@ pub(super) fn export(
     replicas: &[Arc<Replica>],
     queued: &Semaphore,
     log: &SharedLog,
+    row_cache: &RowCache,
 ) {
     let stores: Vec<_> = replicas.iter().map(|replica| replica.store().status()).collect();
     let change_logs = replicas.iter().map(|replica| replica.store().change_log().bytes).sum();
@@ -31,7 +32,7 @@ pub(super) fn export(
         ("view_outboxes", outboxes, outbox_bytes_max * replicas.len() as u64),
         ("memtables", sum(&stores, |store| store.memtable_bytes), shard.memtable_bytes as u64),
         ("recent_writes", sum(&stores, |store| store.recent_writes * WRITE_ID_BYTES), settings.write_ids_bytes as u64),
-        ("row_caches", sum(&stores, |store| store.row_cache_bytes), shard.row_cache_bytes as u64),
+        ("row_caches", row_cache.bytes() as u64, shard.row_cache_bytes as u64),
         ("index_caches", sum(&stores, |store| store.index_cache_bytes), shard.index_cache_bytes as u64),
         (
             "queued_writes",

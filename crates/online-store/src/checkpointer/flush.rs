@@ -29,8 +29,8 @@ impl Inner {
         // The row cache must get the cells before the memtable drops them: see `row_cache`.
         for (key, value) in yielding(batch.into_iter()) {
             match cell::unless_erased(value) {
-                Some(cell) if cell::is_loaded(&cell) => self.rows.cache.replace(key, cell),
-                Some(cell) => self.rows.cache.put(key, cell),
+                Some(cell) if cell::is_loaded(&cell) => self.rows.cache.replace(&key, &cell),
+                Some(cell) => self.rows.cache.put(&key, &cell),
                 None => self.rows.cache.remove(&key),
             }
         }

@@ -22,7 +22,7 @@ use crate::settings::Settings;
 use crate::storage::cell::{self, PREFIX_LEN, unless_erased};
 use crate::storage::engine_rows::EngineRows;
 use crate::storage::memtable::Memtable;
-use crate::storage::row_cache::RowCache;
+use crate::storage::row_cache::{CachedRows, RowCache};
 use crate::storage::sstable::directory::Directory;
 use crate::storage::sstable::reader::LastBlock;
 use crate::storage::sstable::set::{MergedScan, SstableSet};
@@ -38,7 +38,7 @@ const PREFETCHED_BYTES_MAX: usize = 1_024;
 #[derive(Debug)]
 pub(crate) struct Rows {
     pub(crate) memory: RwLock<Memtable>,
-    pub(crate) cache: RowCache,
+    pub(crate) cache: CachedRows,
     /// Only locked for writing together with the checkpointer's worker.
     pub(crate) engine: RwLock<Option<EngineRows>>,
     sstables: RwLock<Arc<SstableSet>>,
@@ -47,8 +47,13 @@ pub(crate) struct Rows {
 
 impl Rows {
     /// No rows, whatever files the directory has.
-    pub(crate) fn open(dir: &Path, settings: &Settings, cipher: Option<Cipher>) -> Result<Self, Error> {
-        let (directory, cache) = (Directory::open(dir, cipher)?, RowCache::new(settings.row_cache_bytes));
+    pub(crate) fn open(
+        dir: &Path,
+        settings: &Settings,
+        cache: Arc<RowCache>,
+        cipher: Option<Cipher>,
+    ) -> Result<Self, Error> {
+        let (directory, cache) = (Directory::open(dir, cipher)?, CachedRows::new(cache));
         directory.usage.index_bytes_max.store(settings.index_cache_bytes, Relaxed);
         Ok(Self { memory: RwLock::default(), cache, engine: RwLock::default(), sstables: RwLock::default(), directory })
     }
@@ -112,7 +117,7 @@ impl Rows {
         if let Some(value) = self.cached(key) {
             return Ok(unless_erased(value));
         }
-        Ok(self.stored(key)?.inspect(|cell| self.cache.fill(Bytes::copy_from_slice(key), cell.clone(), ticket)))
+        Ok(self.stored(key)?.inspect(|cell| self.cache.fill(key, cell, ticket)))
     }
 
     /// Like [`Self::get`], but without any effect on the row cache and on the engine's cache.

@@ -10,7 +10,7 @@ use std::time::Instant;
 
 use bytes::Bytes;
 use granary_encryption::Cipher;
-use granary_online_store::{CheckpointerThread, DedupWindow, Progress, Settings, ShardStore};
+use granary_online_store::{CheckpointerThread, DedupWindow, Progress, RowCache, Settings, ShardStore};
 use granary_proto::internal::write_outcome::Status;
 use granary_proto::internal::{
     EraseRecords, FreeDeletedGroups, OnlineRevert, OpenSlots, RecordKey, RowResult, RowStatus, SealSegment,
@@ -247,7 +247,8 @@ fn temp_dir() -> TempDir {
 /// An empty store with a checkpointer thread and a verified tree.
 pub(crate) fn fresh_as(settings: Settings) -> (Arc<TestTree>, TestStore) {
     let (tree, dir, thread) = (Arc::default(), temp_dir(), CheckpointerThread::start().expect("starts"));
-    let store = ShardStore::open_with_window(dir.path(), settings, &thread, WINDOW, None).expect("opens");
+    let cache = RowCache::new(settings.row_cache_bytes, 0);
+    let store = ShardStore::open_with_window(dir.path(), settings, Some(&thread), cache, WINDOW, None).expect("opens");
     let store = TestStore { store, dir, cipher: None };
     store.attach(&tree);
     (tree, store)

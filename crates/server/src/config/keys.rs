@@ -125,9 +125,9 @@ keys! {
             "Limit of the memtables of all replicas together, which hold writes until they are flushed to the \
              storage engine. Defaults to 10 % of the memory budget.",
         sled_cache_bytes: Option<ByteCount> = None =>
-            "Size of sled's page cache. Defaults to 10 % of the memory budget.",
+            "Size of sled's page cache. Defaults to 5 % of the memory budget.",
         row_cache_bytes: Option<ByteCount> = None =>
-            "Limit of the row caches of all replicas together. Defaults to 10 % of the memory budget. They shrink \
+            "Size of the row cache, which all replicas share. Defaults to 15 % of the memory budget. It shrinks \
              while the process uses more than 80 % of its memory.",
         change_log_budget_bytes: Option<ByteCount> = None =>
             "Limit of the change logs of all replicas together, which grow while the compactor or the object store \

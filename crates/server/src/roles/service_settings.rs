@@ -97,10 +97,10 @@ impl<'a> ServiceSettings<'a> {
         let or = |set: Option<ByteCount>, default: u64| set.map_or(default, |bytes| bytes.0);
         settings.memory = self.memory_use.clone();
         settings.shard.change_log_budget_bytes = or(node.change_log_budget_bytes, memory.data(30));
-        settings.sled_cache_bytes = or(node.sled_cache_bytes, memory.cache(10));
+        settings.sled_cache_bytes = or(node.sled_cache_bytes, memory.cache(5));
         settings.shard.memtable_bytes = size(or(node.memtable_bytes, memory.cache(10)));
         settings.shard.checkpoint_bytes = settings.shard.memtable_bytes / 4;
-        settings.shard.row_cache_bytes = size(or(node.row_cache_bytes, memory.cache(10)));
+        settings.shard.row_cache_bytes = size(or(node.row_cache_bytes, memory.cache(15)));
         settings.queued_bytes_max = size(memory.cache(8));
         settings.shard.index_cache_bytes = size(memory.cache(5));
         settings.write_ids_bytes = size(memory.data(10).min(memory.cache(10).max(WRITE_IDS_WITHOUT_LIMIT)));
