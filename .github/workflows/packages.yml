@@ -19,10 +19,10 @@ jobs:
       matrix:
         # An old Ubuntu, because the program needs the version of glibc that it was built with, or a newer version.
         include:
-          - { platform: linux-x86_64, runner: ubuntu-22.04, parts: wheels archive image chart }
-          - { platform: linux-aarch64, runner: ubuntu-22.04-arm, parts: wheels archive image }
-          - { platform: darwin-x86_64, runner: macos-15-intel, parts: wheels archive }
-          - { platform: darwin-arm64, runner: macos-15, parts: wheels archive }
+          - { platform: linux-x86_64, runner: ubuntu-22.04, profile: trained, parts: wheels archive image chart }
+          - { platform: linux-aarch64, runner: ubuntu-22.04-arm, profile: trained, parts: wheels archive image }
+          - { platform: darwin-x86_64, runner: macos-15-intel, profile: release, parts: wheels archive }
+          - { platform: darwin-arm64, runner: macos-15, profile: release, parts: wheels archive }
     steps:
       - uses: actions/checkout@v5
         with:
@@ -32,7 +32,7 @@ jobs:
           python-version-file: .python-version
       - name: Install the toolchain of rust-toolchain.toml
         run: rustup toolchain install
-      - run: deploy/package ${{ matrix.parts }}
+      - run: deploy/package --profile ${{ matrix.profile }} ${{ matrix.parts }}
       - run: deploy/wheel/check
       - uses: actions/upload-artifact@v6
         with:
