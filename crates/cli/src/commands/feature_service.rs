@@ -153,29 +153,17 @@ pub(super) async fn run(context: &Context, command: FeatureServiceCommand, runti
     let response = match command {
         FeatureServiceCommand::Create { name, with, options, description } => {
             let selections = options.apply(with)?;
-            context
-                .client
-                .call(
-                    StoreClient::create_feature_service,
-                    CreateFeatureServiceRequest { name, selections, description },
-                )
-                .await
+            let request = CreateFeatureServiceRequest { name, selections, description };
+            context.client.call(StoreClient::create_feature_service, request).await
         }
         FeatureServiceCommand::Update { name, with, options, description } => {
             let selections = options.apply(with)?;
-            context
-                .client
-                .call(
-                    StoreClient::update_feature_service,
-                    UpdateFeatureServiceRequest { name, selections, description },
-                )
-                .await
+            let request = UpdateFeatureServiceRequest { name, selections, description };
+            context.client.call(StoreClient::update_feature_service, request).await
         }
         FeatureServiceCommand::Describe { service: ServiceArg { name, version } } => {
-            context
-                .client
-                .call(StoreClient::describe_feature_service, DescribeFeatureServiceRequest { name, version })
-                .await
+            let request = DescribeFeatureServiceRequest { name, version };
+            context.client.call(StoreClient::describe_feature_service, request).await
         }
         FeatureServiceCommand::SetBaseline { service: ServiceArg { name, version }, training_set, ignore, .. } => {
             let training_set = training_set.unwrap_or_default();

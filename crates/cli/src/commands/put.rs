@@ -71,14 +71,8 @@ struct WriteArgs {
 impl WriteArgs {
     async fn wait(&self, context: &Context, written: WriteResponse) -> anyhow::Result<()> {
         if self.wait_for_views {
-            let response = context
-                .client
-                .call(
-                    StoreClient::wait_for_views,
-                    WaitForViewsRequest { sessions: vec![written.session], timeout_ms: 0 },
-                )
-                .await;
-            if response?.views_pending {
+            let request = WaitForViewsRequest { sessions: vec![written.session], timeout_ms: 0 };
+            if context.client.call(StoreClient::wait_for_views, request).await?.views_pending {
                 return Err(
                     Error::new(ErrorKind::Unknown, "the record is written, but the views do not count it yet").into()
                 );
