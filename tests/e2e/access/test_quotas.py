@@ -291,6 +291,13 @@ def test_the_runs_of_a_view_count_for_its_creator_and_delay_no_other_principal(c
     wait_until(lambda: not running(), 60, "the run of a deleted view ends")
 
 
+def test_the_command_line_repeats_a_scan(team):
+    team.limit(reads_per_second=2)
+    team.client.call("BatchGetRecord", **team.keys(10))
+    throttled(team.client, "GetRecord", **team.key)
+    assert team.client.granary("scan", team.name, "--output=csv").count("Lisbon") == 1
+
+
 def test_the_command_line_repeats_a_load(cluster, team):
     team.limit(running_jobs=1)
     with ThreadPoolExecutor(1) as pool, open_load(team.query, team.query, team.name) as load:

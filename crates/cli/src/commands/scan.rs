@@ -1,8 +1,9 @@
 //! `granary list-records` and `granary scan`: print what the online store has of a group, page by page.
 
 use clap::Args;
-use granary_proto::v1::{ListRecordsRequest, ScanRecordsRequest, ScannedRecord};
+use granary_proto::v1::{ListRecordsRequest, ScanRecordsRequest, ScanRecordsResponse, ScannedRecord};
 use serde_json::json;
+use tonic::Streaming;
 
 use super::global::Global;
 use super::{Context, print_error, record};
@@ -90,15 +91,22 @@ pub(super) async fn run(context: &Context, mut args: ScanArgs, global: &Global) 
         let (record, expires_at) = (record::to_json(record), (!expires_at.is_empty()).then_some(expires_at));
         format!("{}\n", json!({ "record_identifier": record_identifier, "record": record, "expires_at": expires_at }))
     };
-    let mut pages = client.call(StoreClient::scan_records, request).await?;
     let failed = |status| anyhow::Error::from(client.stream_error(&status));
+    let next =
+        async |pages: &mut Streaming<_>| global.within_timeout(async { pages.message().await.map_err(failed) }).await;
+    // Only the first page can be throttled.
+    let start = async || {
+        let mut pages = client.call(StoreClient::scan_records, request.clone()).await?;
+        Ok((next(&mut pages).await?, pages))
+    };
+    let (mut page, mut pages) = client.repeat_throttled(start).await?;
     if let Some(columns) = &columns {
         output.line(&columns.header())?;
     }
-    while let Some(page) = global.within_timeout(async { pages.message().await.map_err(failed) }).await? {
-        if !printer.print(&page.records, text)? {
-            break;
-        }
+    while let Some(ScanRecordsResponse { records, .. }) = page
+        && printer.print(&records, text)?
+    {
+        page = next(&mut pages).await?;
     }
     Ok(())
 }
