@@ -18,7 +18,7 @@ pub struct Settings {
     pub churn_bytes: usize,
     /// The most bytes of the SSTables' indexes and Bloom filters that are kept in memory. Others are read for each lookup.
     pub index_cache_bytes: usize,
-    /// The size of the row cache in bytes, for a store that has one of its own.
+    /// The size of the row cache in bytes. [`crate::ShardStore::open_with`] takes a cache that exists already.
     pub row_cache_bytes: usize,
     /// The budget of the change log in bytes of framed events; 0 for no bound. A leader writes it into its entries, and
     /// apply uses the value in the entry: at 95 % of it, offline-enabled writes are refused. This setting itself only
