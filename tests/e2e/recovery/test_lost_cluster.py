@@ -224,6 +224,9 @@ def test_a_copy_of_the_warehouse_is_refused_unless_it_was_made_after_the_move(lo
     assert "emptied" in cluster.query.client(cluster.admin).outcome("Sql", sql="SELECT * FROM people")[1]
     # The compactor may have stored the catalog there meanwhile.
     copy_warehouse(cluster, tmp_path / "gone", original)
+    # The load that the move has interrupted goes on now, and must not change the warehouse in the next test.
+    is_idle = lambda: first.outcome("ListJobs", only_running=True) == ("OK", "{}")
+    wait_until(is_idle, 90, "the end of the interrupted load")
 
 
 def test_an_adopted_backup_says_which_tables_lack_something_and_which_drops(lost, tmp_path):
@@ -279,8 +282,10 @@ def test_an_adopted_backup_says_which_tables_lack_something_and_which_drops(lost
 
     copy_warehouse(cluster, tmp_path / "table", dropped)
     admin.granary("access", "put", "no-bob", "-", text='forbid (principal == User::"bob", action, resource);')
+    bob = cluster.query.client(lost.bob)
+    wait_until(lambda: bob.status("Sql", sql="SELECT 1") == "PERMISSION_DENIED", 30, "the policy has arrived")
     is_listed = lambda: "dropped" in str(query.call("OfflineStatus").get("deleted"))
-    assert cluster.query.client(lost.bob).status("Purge", feature_group="dropped", records=["77"]) == "PERMISSION_DENIED"
+    assert bob.status("Purge", feature_group="dropped", records=["77"]) == "PERMISSION_DENIED"
     assert not is_listed(), "a refused call changes nothing"
     assert "repeat the drop" in query.granary("purge", "dropped", "--record=77", code=8) and is_listed()
 
