@@ -53,8 +53,8 @@ struct State {
     overloaded_until: Instant,
     caller_limit: usize,
     bulk_records: usize,
-    /// The address of the last caller's meter.
-    last_caller: usize,
+    /// The address of the last caller's meter, and when it has asked. A caller gets a new meter after a pause.
+    last_request: Option<(usize, Instant)>,
     contended_until: Instant,
     /// The caller with the highest recent demand.
     top_caller: Weak<Meter>,
@@ -98,7 +98,7 @@ impl LoadShedder {
             overloaded_until: now,
             caller_limit: usize::MAX,
             bulk_records: 0,
-            last_caller: 0,
+            last_request: None,
             top_caller: Weak::new(),
             contended_until: now,
         };
@@ -114,8 +114,8 @@ impl LoadShedder {
         now: Instant,
     ) -> Result<LoadGuard<'a>, Shed> {
         let (mut state, address) = (self.state.lock(), Arc::as_ptr(caller).addr());
-        if ![0, address].contains(&std::mem::replace(&mut state.last_caller, address)) {
-            state.contended_until = now + MEMORY;
+        if let Some((_, asked_at)) = state.last_request.replace((address, now)).filter(|(last, _)| *last != address) {
+            state.contended_until = asked_at + MEMORY;
         }
         let (is_slow, held) = (now < state.overloaded_until, caller.records_in_flight.load(Ordering::Relaxed));
         // Some bulk work always goes on, so that it ends.
@@ -210,6 +210,15 @@ mod tests {
         let threads = background_runtime(&mut tokio::runtime::Builder::new_current_thread()).expect("started");
         assert!(!threads.block_on(threads.spawn_blocking(sheds_after_slow_reads)).expect("no panic"));
         assert!(sheds_after_slow_reads());
+    }
+
+    #[test]
+    fn a_caller_is_alone_once_the_others_have_paused() {
+        let (now, [heavy, light]) = (Instant::now(), callers());
+        let shedder = LoadShedder::new(1_000, WINDOW, now);
+        drop(shedder.admit(&light, ONE, 1_000, now));
+        let _held = shedder.admit(&heavy, BULK, 1_000, now + MEMORY).expect("admitted");
+        assert_eq!(shedder.admit(&heavy, ONE, 100, now + MEMORY).err(), None);
     }
 
     #[test]
