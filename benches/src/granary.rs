@@ -420,8 +420,9 @@ impl Granary {
     /// Counts each event as a call. The time includes the few seconds for which the compactor waits for more events
     /// before it writes a small file.
     async fn drain_into_parquet(&self) -> anyhow::Result<Measurement> {
+        // The shards need a moment to report their last events.
+        let events = self.wait_for_offline(100).await?.pending_events;
         let start = Instant::now();
-        let events = self.wait_for_offline(1).await?.pending_events;
         ensure!(events > 0, "the offline store is already up to date");
         self.wait_until_offline().await?;
         let per_second = events as f64 / start.elapsed().as_secs_f64();

@@ -57,6 +57,8 @@ const START_ESTIMATE: Duration = Duration::from_secs(60);
 
 /// The minimum number of records per second when a large cluster is loaded.
 const LOADED_PER_SECOND: u64 = 10_000;
+/// The same for `--keys`, which the other systems get too.
+const KEYS_PER_SECOND: u64 = 2_500;
 
 /// Command-line options.
 #[derive(Debug, Parser)]
@@ -198,7 +200,8 @@ impl<'a> Run<'a> {
     /// Prepares the run and prints how long it will take.
     fn new(arguments: &'a Arguments, program: PathBuf, rows: usize) -> anyhow::Result<Self> {
         let duration = Duration::from_secs(arguments.seconds);
-        let load = Duration::from_secs(arguments.large.unwrap_or(0) / LOADED_PER_SECOND);
+        let load =
+            Duration::from_secs(arguments.large.unwrap_or(0) / LOADED_PER_SECOND + arguments.keys / KEYS_PER_SECOND);
         let rounds = (duration.mul_f64(1.1) + PAUSE_BETWEEN_ROWS) * arguments.rounds * u32::try_from(rows)?;
         let each = if arguments.beside.is_some() { 2 } else { 1 };
         let estimate = (START_ESTIMATE + load + rounds) * each;
