@@ -14,7 +14,7 @@ use super::super::consistency::ConsistencyArg;
 const MORE: &str = "\
 Latency is measured from the scheduled time of an operation, not from the time it was sent, so that a stall counts for
 all operations that were due during it. --in-flight waits for responses instead, and measures the maximum throughput.
-The values that are read are checked.
+Responses are checked for their records and numbers of features.
 
 Examples:
   granary bench --list
