@@ -180,9 +180,9 @@ impl Tally {
     fn to_text(&self) -> String {
         let superseded = self.first_superseded.as_ref().map(|(position, newer)| {
             format!(
-                "; {} written rows did not become the online value, because their records have newer event times, in \
-                 {} {newer}. If that time is wrong, run `granary delete --hard` with it and write the record \
-                 again",
+                "; {} written rows did not become the online value, because their records have newer event times: that \
+                 of {} has {newer}. If that time is wrong, run `granary delete --hard` with it and write the \
+                 record again",
                 self.superseded,
                 self.describe(*position)
             )
