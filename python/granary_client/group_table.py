@@ -103,9 +103,9 @@ class TableCalls:
     ) -> LoadResult | Job | None:
         """Writes rows into both stores as files, much faster than `put`: all rows, or none.
 
-        The group remembers each file and frame by its content. What was loaded before is skipped, with a
-        `RepeatedLoadWarning`, so a load that failed can be repeated. Files are read as by `granary load`. Times without
-        a zone, in frames and in files, are in the `time_zone` of `connect`.
+        Each path is compared with its last loaded version, and only new rows are loaded, with a `RepeatedLoadWarning`
+        about the others. A frame is always loaded, unless its `id` was used. Files are read as by `granary load`. Times
+        without a zone, in frames and in files, are in the `time_zone` of `connect`.
 
         Args:
             data: A frame of pandas or Polars, a PyArrow table, or one or several files or directories of Parquet,
@@ -119,7 +119,7 @@ class TableCalls:
                 `"card, ts AS at, cents / 100.0 AS amount"`.
             where: A condition in SQL over the columns of a row. Other rows are left out.
             again: Also loads what was loaded before, so that its rows win over those that were written since.
-            id: With the same id, also a load with `again` is made only once. By default the id is random.
+            id: With the same id, any load is made only once. By default the id is random.
             csv_escape: How a quoted field of CSV contains a quote: `quote` as pandas writes it, or `backslash` as Spark
                 does. By default the only way in which the file can be read.
             csv_null: An unquoted field of CSV with this text is null, as an empty field is.

@@ -41,12 +41,12 @@ _CSV_ESCAPES = {
 
 
 class RepeatedLoadWarning(UserWarning):
-    """A load has skipped a file or a frame that was loaded before, or has loaded a file that has changed since."""
+    """A load has left out files or rows that were loaded before, or rows of purged records."""
 
 
 @dataclass(frozen=True)
 class EarlierLoad:
-    """When a file or a frame was loaded before.
+    """When a file was loaded before, or a frame with the same id.
 
     Attributes:
         file: Its absolute path or URL, or `the frame`.
@@ -71,9 +71,11 @@ class LoadResult(Card):
         online_records: The number of records that the online store has got a row for.
         already_loaded: Whether everything was loaded before, so that nothing has changed.
         skipped: The files that were left out, because they were loaded before.
-        changed: The files that were loaded with all their rows, although their path was loaded before.
+        changed: The files whose paths were last loaded with other content.
         duplicates: The files that were left out, because a later file of this load is the same.
         missing_features: The features for which an input had no column, so that its rows have nulls.
+        unchanged_rows: The number of rows that were left out, because the last loaded version of their file had them.
+        purged_rows: The number of rows that were left out, because their records were purged after their event times.
     """
 
     id: str
@@ -84,6 +86,8 @@ class LoadResult(Card):
     changed: list[EarlierLoad] = field(default_factory=list)
     duplicates: list[str] = field(default_factory=list)
     missing_features: list[str] = field(default_factory=list)
+    unchanged_rows: int = 0
+    purged_rows: int = 0
 
 
 @dataclass(frozen=True)
@@ -161,6 +165,8 @@ def load(
         _add_known(result, response, own, only_skipped=True)
         result.id, result.already_loaded = load_id, result.already_loaded and response.already_loaded
         result.rows += response.rows
+        result.unchanged_rows += response.unchanged_rows
+        result.purged_rows += response.purged_rows
         result.online_records += response.online_records
         result.missing_features += [it for it in response.missing_features if it not in result.missing_features]
     _warn(result, len(sources))
@@ -291,12 +297,17 @@ def _add_known(
 
 
 def _warn(result: LoadResult, total: int) -> None:
-    messages = {
-        "were loaded before and are skipped, so values that were written or reverted since then stay; again=True loads "
-        "them again": result.skipped,
-        "have changed since they were loaded, and all their rows were loaded, also the old ones": result.changed,
+    if result.skipped:
+        first = f"{result.skipped[0].file}, loaded at {result.skipped[0].loaded_at:%Y-%m-%dT%H:%M:%SZ}"
+        errors.warn(
+            f"{len(result.skipped)} of {total} inputs were loaded before and are skipped, so values that were written "
+            f"or reverted since then stay; again=True loads them again; the first: {first}",
+            RepeatedLoadWarning,
+        )
+    reasons = {
+        "their files had when they were last loaded; again=True loads these too": result.unchanged_rows,
+        "are older than a purge of their records": result.purged_rows,
     }
-    for what, files in messages.items():
-        if files:
-            first = f"{files[0].file}, loaded at {files[0].loaded_at:%Y-%m-%dT%H:%M:%SZ}"
-            errors.warn(f"{len(files)} of {total} inputs {what}; the first: {first}", RepeatedLoadWarning)
+    for reason, rows in reasons.items():
+        if rows:
+            errors.warn(f"left out {rows} rows that {reason}", RepeatedLoadWarning)

@@ -34,11 +34,11 @@ def write(path: Path) -> Path:
     return path
 
 
-def test_a_frame_is_loaded_once_and_its_newest_rows_go_online(users: granary.FeatureGroup) -> None:
-    first = users.load(pyarrow.table(ROWS))
+def test_a_frame_is_loaded_once_for_its_id_and_its_newest_rows_go_online(users: granary.FeatureGroup) -> None:
+    first = users.load(pyarrow.table(ROWS), id="night")
     assert (first.rows, first.online_records, first.already_loaded) == (3, 2, False)
-    with pytest.warns(granary.RepeatedLoadWarning, match="again=True.*the frame, loaded at"):
-        assert users.load(pyarrow.table(ROWS)).already_loaded
+    with pytest.warns(granary.RepeatedLoadWarning, match="the frame, loaded at"):
+        assert users.load(pyarrow.table(ROWS), id="night").already_loaded
     assert users.history("007").arrow()["trips"].to_pylist() == [1, 2]
     record = users.get("007")
     assert record is not None and record["trips"] == 2
@@ -117,13 +117,12 @@ def one_row(path: Path, trips: int) -> Path:
 def test_skipped_and_changed_files_are_reported(users: granary.FeatureGroup, tmp_path: Path) -> None:
     began, path = dt.datetime.now(dt.timezone.utc).replace(microsecond=0), one_row(tmp_path / "rows.csv", 1)
     good = users.load(tmp_path)
-    with pytest.warns(granary.RepeatedLoadWarning, match="have changed"):
-        assert [file.load_id for file in users.load(one_row(path, 666)).changed] == [good.id]
+    assert [file.load_id for file in users.load(one_row(path, 666)).changed] == [good.id]
     with pytest.warns(granary.RepeatedLoadWarning, match="are skipped"):
-        [skipped] = users.load(one_row(path, 1)).skipped
-    assert (skipped.file, skipped.load_id, skipped.later_loads) == (str(path), good.id, 1)
+        [skipped] = users.load(one_row(tmp_path / "moved.csv", 1)).skipped
+    assert (skipped.file, skipped.load_id, skipped.later_loads) == (str(tmp_path / "moved.csv"), good.id, 1)
     assert began <= skipped.loaded_at <= dt.datetime.now(dt.timezone.utc) and trips(users) == [1, 666]
-    assert users.load(path, again=True, id="repair").rows == 1
+    assert users.load(one_row(path, 1), again=True, id="repair").rows == 1
     with pytest.warns(granary.RepeatedLoadWarning):
         assert users.load(path, again=True, id="repair").already_loaded
     with pytest.raises(granary.AlreadyExists, match="other files"):
@@ -141,7 +140,7 @@ def test_grpc_refuses_a_load_that_would_lose_rows(store: granary.DevStore, users
         return wire.LoadRequest(text=f"user_id,updated,trips\n7,2024-01-01T00:00:00Z,{trips}".encode())
 
     files, first, second = (
-        [{"sha256": bytes([it] * 32)} for it in (1, 2)],
+        [{"path": f"/{it}.csv", "sha256": bytes([it] * 32)} for it in (1, 2)],
         wire.LoadRequest(file=0),
         wire.LoadRequest(file=1),
     )

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any
 
 import pyarrow
+import pyarrow.parquet
 import pytest
 
 import granary_client as granary
@@ -100,14 +101,15 @@ def test_a_list_of_dicts_is_merged_or_gets_a_warning(group: granary.FeatureGroup
     assert served(group, "a") == {"n": 5, "v": None, "score": 6, "rank": None}
 
 
-def test_a_frame_is_merged_again_into_a_new_feature_of_the_same_name(group: granary.FeatureGroup) -> None:
-    group.load(frame(("a", 1, 6)), merge=True)
+def test_a_file_is_merged_again_into_a_new_feature_of_its_name(group: granary.FeatureGroup, tmp_path: Path) -> None:
+    pyarrow.parquet.write_table(pyarrow.table(frame(("a", 1, 6))), path := tmp_path / "scores.parquet")
+    group.load(path, merge=["score"])
     group.drop_features("score")
     group.optimize()
     group.add_features({"score": "Integral"})
-    assert group.load(frame(("a", 1, 6)), merge=True).rows == 1 and served(group, "a")["score"] == 6
+    assert group.load(path, merge=["score"]).rows == 1 and served(group, "a")["score"] == 6
     with pytest.warns(granary.RepeatedLoadWarning):
-        group.load(frame(("a", 1, 6)), merge=True)
+        group.load(path, merge=["score"])
 
 
 def test_the_command_line_merges_a_file_that_was_loaded_without_merging(

@@ -68,10 +68,10 @@ def test_nothing_is_read_from_a_deleted_group_or_its_successor(
 
 def test_an_old_version_is_read_by_number_and_by_time(store: granary.Store, pairs: granary.FeatureGroup) -> None:
     old, since = pairs.versions().pandas().iloc[0], dt.datetime.now(dt.timezone.utc)
-    job = pairs.load(ROWS.assign(visits=9), detach=True)
+    job = pairs.load(ROWS.assign(visits=9), id="nine", detach=True)
     assert job and store.wait_for_job(job.id).state == "succeeded"
     with pytest.warns(granary.RepeatedLoadWarning):
-        assert pairs.load(ROWS, detach=True) is None
+        assert pairs.load(ROWS.assign(visits=9), id="nine", detach=True) is None
     status = pairs.offline_status()
     assert status.rows == 4 and status.version > old["version"] and status in store.offline_status()
 

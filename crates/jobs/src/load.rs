@@ -5,10 +5,11 @@
 //! are also sorted, and [`online`] sends the newest row of each record to its shard after the commit. If that is
 //! interrupted, [`resume`] reads the rows back from the table.
 //!
-//! Each batch passes [`transform`] and [`check`]. Rows with only some features are then completed by [`merge`].
+//! Each batch passes [`transform`], [`check`] and [`new_rows`]. Rows with only some features are then completed by [`merge`].
 
 pub(crate) mod check;
 mod merge;
+mod new_rows;
 mod online;
 mod plan;
 mod receive;
@@ -34,6 +35,7 @@ use tonic::Streaming;
 
 use self::check::{RowChecker, merged_features};
 use self::merge::PartialRows;
+use self::new_rows::NewRows;
 use self::online::{OnlineRows, incomplete};
 use self::plan::{ListedFile, Plan, plan};
 use self::receive::{Destination, Received, Receiver, next_part};
@@ -129,11 +131,12 @@ impl Context {
         mut destination: Destination<'_, '_>,
     ) -> Result<Received, Error> {
         job.counted_step("receive rows", 0, "rows");
+        let new_rows = NewRows::new(self, call).await?;
         if call.checker.merged.is_none() {
-            return messages.read(Receiver::new(job, &self.query, call, destination)).await;
+            return messages.read(Receiver::new(job, &self.query, call, new_rows, destination)).await;
         }
         let mut rows = PartialRows::new(&call.checker, &self.query)?;
-        let receiver = Receiver::new(job, &self.query, call, Destination::Partial(&mut rows));
+        let receiver = Receiver::new(job, &self.query, call, new_rows, Destination::Partial(&mut rows));
         let received = messages.read(receiver).await?;
         if received.response.invalid_rows == 0 {
             let merged = async {
@@ -242,9 +245,7 @@ impl Context {
                 return not_loaded.map(|received| received.response);
             }
         };
-        let (state, files) = (LoadState::CompleteOffline, received.files.clone());
-        let record = LoadRecord { state, files, fingerprint: None, again: call.loads_again() };
-        match load.commit(record).await? {
+        match load.commit(call.record(LoadState::CompleteOffline, &received)).await? {
             LoadOutcome::Committed => Ok(received.response),
             LoadOutcome::Overtaken => call.overtaken(&received).await,
         }
@@ -282,8 +283,7 @@ impl Context {
                 return not_loaded.map(|(received, _)| received.response);
             }
         };
-        let (state, files) = (LoadState::OnlinePending, received.files.clone());
-        let record = LoadRecord { state, files, fingerprint, again: call.loads_again() };
+        let record = LoadRecord { fingerprint, ..call.record(LoadState::OnlinePending, &received) };
         if load.commit(record).await? == LoadOutcome::Overtaken {
             return call.overtaken(&received).await;
         }
@@ -326,9 +326,11 @@ impl Call {
         }
     }
 
-    /// Rows that come without files are never skipped, so only the id says whether they were loaded.
-    fn loads_again(&self) -> bool {
-        self.options.again || self.files.is_empty()
+    fn record(&self, state: LoadState, received: &Received) -> LoadRecord {
+        // Of rows without a path, only the id says whether they were loaded.
+        let again = self.options.again || self.files.iter().all(|file| file.path.is_empty());
+        let (files, compared_until) = (received.files.clone(), self.plan.last_load);
+        LoadRecord { state, files, fingerprint: None, again, compared_until }
     }
 
     /// Begins a load whose rows have later stamps than `after`. `memory` must outlive it.

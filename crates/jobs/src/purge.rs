@@ -52,7 +52,7 @@ const NOT_REACHED: [&str; 11] = [
     "other feature groups, and the values of other records",
     "files and objects outside of the tables, such as the sources of loads",
     "uploads in parts over S3 that are not completed, which are deleted seven days after their last part",
-    "the ids of loads, and hashes: of loaded and imported files, of recent writes, for sources, and in the backup and the audit log",
+    "the ids of loads, and hashes: of files and their rows, of recent writes, for sources and loads, and in the backup and the audit log",
     "names, descriptions, tags, expectations and policies that people wrote",
     "other backups, clones, snapshots of volumes, and older versions of objects in a bucket with versioning",
     "disks of nodes that have left the cluster, and free blocks of file systems",

@@ -1,17 +1,18 @@
-//! The lists of purged records, by which sources skip the older messages of these records (`docs/internals/adr/0060-sources.md`).
+//! The lists of purged records, by which sources and loads skip the older events of these records (`docs/internals/adr/0060-sources.md`).
 //!
 //! Each purge leaves one object, whose name begins with the time of the purge. The catalog has the time of the last purge, and each
 //! list has the time of the purge before. So a consumer notices if any list is lost. All groups that have or had a name share their lists.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
 
-use futures::TryStreamExt;
+use futures::{StreamExt, TryStreamExt, stream};
 use granary_auth::{Action, Caller, Resource};
 use granary_catalog::writes_to;
 use granary_proto::internal::AddPurge;
 use granary_proto::v1::{ListPurgedRecordsRequest, ListPurgedRecordsResponse, PurgedRecords};
-use granary_types::{ErrorKind, FeatureGroup, FeatureGroupId, WriteStamp};
+use granary_types::{ErrorKind, EventTime, FeatureGroup, FeatureGroupId, Scalar, WriteStamp};
+use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};
 use prost::Message;
 use xxhash_rust::xxh3::xxh3_64;
@@ -26,6 +27,21 @@ const PAGE: Limit = Limit { purges: 100, bytes: 1 << 20 };
 const CHECKSUM_BYTES: usize = 8;
 /// An attempt fails if another purge of the group comes first.
 const ATTEMPTS_MAX: usize = 32;
+const READS_IN_FLIGHT: usize = 16;
+
+/// By the hash of each purged record of a group, the time of its last purge in milliseconds since the Unix epoch.
+pub(crate) struct PurgeTimes(HashMap<u64, u64, ahash::RandomState>);
+
+impl PurgeTimes {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
+    pub(crate) fn has_purge_after(&self, record: Scalar<'_>, time: EventTime) -> bool {
+        let is_later = |time_ms: &u64| time.nanos() < i128::from(*time_ms) * 1_000_000;
+        !self.is_empty() && self.0.get(&xxh3_64(record.text().as_bytes())).is_some_and(is_later)
+    }
+}
 
 struct Limit {
     purges: usize,
@@ -50,7 +66,7 @@ impl Limit {
 }
 
 impl Context {
-    /// Tells the present and the future sources of the groups with this group's name that some records are about to be erased.
+    /// Tells the present and the future sources and loads of the groups with this group's name that some records are about to be erased.
     pub(crate) async fn tell_sources(
         &self,
         job: &RunningJob,
@@ -125,20 +141,32 @@ impl Context {
         let group = self.query.current_group(caller, Action::PurgeRecord, &feature_group).await?;
         let deleted = self.catalog.borrow().deleted_groups_named(&group.name);
         deleted.iter().try_for_each(|it| caller.authorize(Action::PurgeRecord, Resource::Group(it)))?;
-        let (mut lists, mut response) = (self.lists_of(&group.name).await?, ListPurgedRecordsResponse::default());
+        let mut lists = self.lists_of(&group.name).await?;
         lists.retain(|it| it.location.filename() > Some(&page_token));
         let (page, later) = lists.split_at(PAGE.count(lists.iter()));
-        for ObjectMeta { location, .. } in page {
-            let bytes = self.warehouse.object_store().get(location).await?.bytes().await?;
-            match decode(&bytes) {
-                Some(list) => response.purges.push(list),
-                None => tracing::warn!(%location, "a list of purged records is damaged, and counts as lost"),
-            }
+        let last = page.last().filter(|_| !later.is_empty()).and_then(|last| last.location.filename());
+        let next_page_token = last.unwrap_or_default().to_owned();
+        Ok(ListPurgedRecordsResponse { purges: self.read_lists(page).await?, next_page_token })
+    }
+
+    pub(crate) async fn purge_times(&self, group: &FeatureGroup) -> Result<PurgeTimes, Error> {
+        let lists = self.read_lists(&self.lists_of(&group.name).await?).await?;
+        let times = lists.iter().flat_map(|list| list.hashes.iter().map(|hash| (*hash, list.purged_at_ms)));
+        Ok(PurgeTimes(times.collect()))
+    }
+
+    async fn read_lists(&self, lists: &[ObjectMeta]) -> Result<Vec<PurgedRecords>, Error> {
+        let reads: Vec<_> = lists.iter().map(|list| self.read_list(&list.location)).collect();
+        let lists: Vec<_> = stream::iter(reads).buffered(READS_IN_FLIGHT).try_collect().await?;
+        Ok(lists.into_iter().flatten().collect())
+    }
+
+    async fn read_list(&self, location: &Path) -> Result<Option<PurgedRecords>, Error> {
+        let list = decode(&self.warehouse.object_store().get(location).await?.bytes().await?);
+        if list.is_none() {
+            tracing::warn!(%location, "a list of purged records is damaged, and counts as lost");
         }
-        if let Some(last) = page.last().filter(|_| !later.is_empty()) {
-            last.location.filename().unwrap_or_default().clone_into(&mut response.next_page_token);
-        }
-        Ok(response)
+        Ok(list)
     }
 
     /// Deletes the lists of a name, if the last group of that name is being dropped.

@@ -176,7 +176,8 @@ impl OfflineTable {
     async fn copy_load_history(&self, copier: &Copier) -> Result<(), Error> {
         let Some(path) = self.load_history_path().await? else { return Ok(()) };
         if copier.copy(&path, &path).await? {
-            return Ok(());
+            let hashes = Path::from(crate::load::row_hashes::DIRECTORY);
+            return copier.copy_directory(&hashes, &hashes).await;
         }
         let mut newest = self.clone();
         newest.refresh().await?;

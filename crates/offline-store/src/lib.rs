@@ -77,6 +77,7 @@ pub use import::{
 };
 pub use layout::is_granary_file_name;
 pub use load::history::{LoadHistory, LoadStage, LoadState, LoadedFile, PastLoad};
+pub use load::row_hashes::{RowHashWriter, RowHashes};
 pub use load::runs::{PastRun, RunLog, Unpublished};
 pub use load::{Load, LoadOutcome, LoadRecord, LoadRows};
 pub use markers::Markers;

@@ -4,6 +4,7 @@
 //! table completely or not at all, and at most once.
 
 pub(crate) mod history;
+pub(crate) mod row_hashes;
 pub(crate) mod runs;
 
 use std::collections::HashMap;
@@ -82,6 +83,8 @@ pub struct LoadRecord {
     pub fingerprint: Option<u32>,
     /// Whether the load is committed also if the history has some of its files.
     pub again: bool,
+    /// The [`PastLoad::call`] of the last load in the history with which the files were compared.
+    pub compared_until: Option<u64>,
 }
 
 /// The outcome of [`Load::commit`].
@@ -89,7 +92,7 @@ pub struct LoadRecord {
 pub enum LoadOutcome {
     /// The table has the rows.
     Committed,
-    /// Another call has committed a load with this id, or with one of its input files. This call has changed nothing.
+    /// Another call has committed a load with this id, or with the path or the content of one of its files. This call has changed nothing.
     Overtaken,
 }
 
@@ -307,7 +310,7 @@ impl Load {
                 let has_other_runs = !self.runs.is_empty() && !history.after(self.last_load).is_empty();
                 if has_other_runs
                     || history.find(&self.id).is_some()
-                    || (!record.again && has_any(&history.loads, &record.files))
+                    || (!record.again && has_any(history.after(record.compared_until), &record.files))
                 {
                     self.abort().await;
                     return Ok(LoadOutcome::Overtaken);

@@ -30,7 +30,7 @@ const FOOTERS_IN_FLIGHT: usize = 16;
 #[derive(Debug)]
 pub struct VacuumPlan {
     files: Vec<ObjectMeta>,
-    /// Lists of replaced external files, none of which exists any more.
+    /// Lists of replaced external files, none of which exists any more, and hashes of loaded rows that no load needs.
     obsolete_notes: Vec<Path>,
     /// The number of files that are not part of the table either, but too recent to be deleted.
     pub recent_files: usize,
@@ -87,7 +87,9 @@ impl OfflineTable {
             files.extend(self.written_by_granary(old).await?);
             let notes = replaced.notes.into_iter();
             let obsolete = notes.filter(|(_, files)| !files.iter().any(|file| listed_imports.contains(&file.path)));
-            let obsolete_notes = obsolete.map(|(note, _)| note.location).collect();
+            let mut obsolete_notes: Vec<_> = obsolete.map(|(note, _)| note.location).collect();
+            let orphan_age_ms = i64::try_from(orphan_age.as_millis()).unwrap_or(i64::MAX);
+            obsolete_notes.extend(self.unused_row_hashes(now_ms - orphan_age_ms).await?);
             Ok(VacuumPlan { files, obsolete_notes, recent_files: recent.len(), pinned_files })
         })
     }

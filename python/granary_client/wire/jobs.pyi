@@ -281,7 +281,7 @@ class LoadFile(_message.Message):
     def __init__(self, path: _Optional[str] = ..., directory: _Optional[str] = ..., sha256: _Optional[bytes] = ..., modified_at_ms: _Optional[int] = ...) -> None: ...
 
 class LoadResponse(_message.Message):
-    __slots__ = ("already_loaded", "rows", "files", "online_records", "invalid_rows", "first_invalid_rows", "known_files", "missing_features")
+    __slots__ = ("already_loaded", "rows", "files", "online_records", "invalid_rows", "first_invalid_rows", "known_files", "missing_features", "unchanged_rows", "purged_rows")
     ALREADY_LOADED_FIELD_NUMBER: _ClassVar[int]
     ROWS_FIELD_NUMBER: _ClassVar[int]
     FILES_FIELD_NUMBER: _ClassVar[int]
@@ -290,6 +290,8 @@ class LoadResponse(_message.Message):
     FIRST_INVALID_ROWS_FIELD_NUMBER: _ClassVar[int]
     KNOWN_FILES_FIELD_NUMBER: _ClassVar[int]
     MISSING_FEATURES_FIELD_NUMBER: _ClassVar[int]
+    UNCHANGED_ROWS_FIELD_NUMBER: _ClassVar[int]
+    PURGED_ROWS_FIELD_NUMBER: _ClassVar[int]
     already_loaded: bool
     rows: int
     files: int
@@ -298,7 +300,9 @@ class LoadResponse(_message.Message):
     first_invalid_rows: _containers.RepeatedCompositeFieldContainer[InvalidRow]
     known_files: _containers.RepeatedCompositeFieldContainer[KnownFile]
     missing_features: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, already_loaded: _Optional[bool] = ..., rows: _Optional[int] = ..., files: _Optional[int] = ..., online_records: _Optional[int] = ..., invalid_rows: _Optional[int] = ..., first_invalid_rows: _Optional[_Iterable[_Union[InvalidRow, _Mapping]]] = ..., known_files: _Optional[_Iterable[_Union[KnownFile, _Mapping]]] = ..., missing_features: _Optional[_Iterable[str]] = ...) -> None: ...
+    unchanged_rows: int
+    purged_rows: int
+    def __init__(self, already_loaded: _Optional[bool] = ..., rows: _Optional[int] = ..., files: _Optional[int] = ..., online_records: _Optional[int] = ..., invalid_rows: _Optional[int] = ..., first_invalid_rows: _Optional[_Iterable[_Union[InvalidRow, _Mapping]]] = ..., known_files: _Optional[_Iterable[_Union[KnownFile, _Mapping]]] = ..., missing_features: _Optional[_Iterable[str]] = ..., unchanged_rows: _Optional[int] = ..., purged_rows: _Optional[int] = ...) -> None: ...
 
 class InvalidRow(_message.Message):
     __slots__ = ("row", "reason", "file", "path")

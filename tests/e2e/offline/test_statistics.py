@@ -7,6 +7,7 @@ import re
 import shutil
 import struct
 import urllib.request
+import uuid
 
 import duckdb
 import numpy
@@ -44,7 +45,8 @@ def create(server, name, rows):
 
 
 def write(server, name, rows, how="load"):
-    path = server.data_dir.parent / f"{name}.parquet"
+    # A load would leave out the rows that the same path had before.
+    path = server.data_dir.parent / f"{name}-{uuid.uuid4()}.parquet"
     rows.write_parquet(path)
     server.granary(how, name if how == "load" else f"--group={name}", path)
 

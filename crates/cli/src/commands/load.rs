@@ -33,10 +33,10 @@ use crate::progress::{Progress, Step};
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Files are read, and each row is checked, as by `granary ingest`. If one row is invalid, nothing is loaded. The group
-remembers each file by its content, and skips the files that it has loaded before. So a load that was interrupted can be
-repeated, and so can the load of a directory that has gained files. With --detach the command returns when it has sent
-all rows.
+Files are read, and each row is checked, as by `granary ingest`. If one row is invalid, nothing is loaded. Each path
+is compared with its last loaded version, and only new rows are loaded. So a load that was interrupted can be repeated,
+and so can the load of a file or a directory that has grown. With --detach the command returns when it has sent all
+rows.
 
 Examples:
   granary load users history/2025.parquet history/2026.parquet
@@ -70,7 +70,7 @@ pub(crate) struct LoadArgs {
     filter: Option<String>,
     #[command(flatten)]
     distinct: DistinctArgs,
-    /// Also load the files that were loaded before, so that their rows win over those written since
+    /// Also load the rows that were loaded before, so that they win over those written since
     #[arg(long)]
     again: bool,
     /// Id of the load; with the same id, also a load with --again is made only once [default: random]

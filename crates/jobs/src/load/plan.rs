@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
 use granary_ingest::PartitionValues;
-use granary_offline_store::{LoadHistory, LoadState, LoadedFile, PastLoad};
+use granary_offline_store::{LoadHistory, LoadState, LoadedFile, PastLoad, RowHashes};
 use granary_proto::v1::{KnownFile, KnownFileState, LoadFile, LoadOptions};
 use granary_types::{ApiError, ErrorKind, EventTime, FeatureGroup};
 use ring::digest::{SHA256, digest};
@@ -34,6 +34,10 @@ pub(super) struct ListedFile {
 pub(super) struct Plan {
     /// For each listed file, whether its rows are taken.
     pub(super) is_loaded: Vec<bool>,
+    /// For each listed file, the rows that are not new.
+    pub(super) last_versions: Vec<Option<RowHashes>>,
+    /// The [`PastLoad::call`] of the last load that this plan knows.
+    pub(super) last_load: Option<u64>,
     pub(super) known_files: Vec<KnownFile>,
     /// The load with the call's id, if its files are committed.
     pub(super) earlier: Option<PastLoad>,
@@ -62,7 +66,7 @@ impl ListedFile {
             content: if recipe.is_empty() { content_of(sha256) } else { with_recipe() },
             partition: partition_hash(&partition, group, (usize::MAX, group.schema.dropped().len())),
             path: xxh3_64(format!("{path}{recipe}").as_bytes()),
-            rows: 0,
+            ..LoadedFile::default()
         };
         let all = PartitionValues::all(path).ok().filter(|_| options.select.is_empty());
         let known_partition = all.unwrap_or_else(|| partition.clone());
@@ -137,7 +141,8 @@ pub(super) fn plan(
     is_preview: bool,
 ) -> Result<Plan, ApiError> {
     let planner = Planner::new(history, group, options);
-    let mut plan = Plan { earlier: history.find(&options.load_id).cloned(), ..Plan::default() };
+    let (earlier, last_load) = (history.find(&options.load_id).cloned(), history.loads.last().map(|load| load.call));
+    let mut plan = Plan { earlier, last_load, ..Plan::default() };
     // Of equal files the last is loaded, because its rows would win.
     let last: HashMap<_, _> = files.iter().map(ListedFile::identity).zip(0_u32..).collect();
     if let Some(earlier) = &plan.earlier {
@@ -151,6 +156,7 @@ pub(super) fn plan(
             false => Some(KnownFile { state: KnownFileState::Duplicate.into(), ..KnownFile::default() }),
         };
         plan.is_loaded.push(known.as_ref().is_none_or(|known| known.state() == KnownFileState::Changed));
+        plan.last_versions.push(planner.rows_to_compare(file));
         plan.known_files.extend(known.map(|known| KnownFile { file: index, ..known }));
     }
     Ok(plan)
@@ -164,17 +170,19 @@ struct Planner<'a> {
     by_identity: HashMap<(u128, u64), Vec<(usize, &'a LoadedFile)>>,
     /// The features that the loads have known.
     schemas: BTreeSet<FeaturesThen>,
-    /// The index of the last load that has had a file with this path.
-    by_path: HashMap<u64, usize>,
+    /// The last version of each path before this call's load, with the index of its load.
+    by_path: HashMap<u64, (usize, &'a LoadedFile)>,
 }
 
 impl<'a> Planner<'a> {
     fn new(history: &'a LoadHistory, group: &'a FeatureGroup, options: &'a LoadOptions) -> Self {
         let (mut by_identity, mut by_path) = (HashMap::<_, Vec<_>>::new(), HashMap::new());
+        let mut is_earlier = true;
         for (index, load) in history.loads.iter().enumerate() {
+            is_earlier &= load.id != options.load_id;
             for file in &load.files {
                 by_identity.entry((file.content, file.partition)).or_default().push((index, file));
-                by_path.insert(file.path, index);
+                by_path.extend(is_earlier.then_some((file.path, (index, file))));
             }
         }
         let schemas = history.loads.iter().map(|load| (load.features, load.dropped_features)).collect();
@@ -196,6 +204,34 @@ impl<'a> Planner<'a> {
         found
     }
 
+    fn last_version(&self, file: &ListedFile) -> Option<(usize, &'a LoadedFile)> {
+        self.by_path.get(&file.entry.path).copied().filter(|_| !file.path.is_empty())
+    }
+
+    /// The load that a file repeats. Rows with event times are the same rows at any path, so a file of such rows may have
+    /// been moved. Other rows are new events at a new path.
+    fn repeated_load(&self, file: &ListedFile) -> Option<(usize, &'a LoadedFile)> {
+        let loads = self.loads_of(file);
+        let own = loads.iter().find(|(load, _)| self.history.loads[*load].id == self.options.load_id);
+        let other = match self.last_version(file) {
+            Some((_, last)) => loads.iter().find(|(_, past)| std::ptr::eq(*past, last)),
+            None => loads.first().filter(|_| !file.path.is_empty() && !self.group.uses_write_time),
+        };
+        own.or(other).copied()
+    }
+
+    /// All rows count as new if the online store may lack those of the last version, and must have them.
+    fn rows_to_compare(&self, file: &ListedFile) -> Option<RowHashes> {
+        let (index, last) = self.last_version(file).filter(|_| !self.options.again)?;
+        let load = &self.history.loads[index];
+        let is_missing_online = match load.state {
+            LoadState::OnlinePending => !load.is_reverted,
+            LoadState::CompleteOffline => self.options.online(),
+            LoadState::CompleteOnline => false,
+        };
+        last.row_hashes.filter(|_| !is_missing_online)
+    }
+
     /// Refuses a call that has the id of an earlier load, and another `online` or other files.
     fn check_repetition(&self, earlier: &PastLoad, files: &[&ListedFile]) -> Result<(), ApiError> {
         let id = &earlier.id;
@@ -209,7 +245,7 @@ impl<'a> Planner<'a> {
         let own =
             files.iter().flat_map(|file| self.loads_of(file)).filter(|(load, _)| self.history.loads[*load].id == *id);
         let own: HashSet<_> = own.map(|(_, past)| (past.content, past.partition)).collect();
-        let has_new = files.iter().any(|file| self.loads_of(file).is_empty());
+        let has_new = files.iter().any(|file| self.repeated_load(file).is_none());
         if files.is_empty() || (own.len() == earlier.files.len() && !has_new) {
             return Ok(());
         }
@@ -227,11 +263,7 @@ impl<'a> Planner<'a> {
         if self.options.again && !is_repetition {
             return Ok(None);
         }
-        let loads = self.loads_of(file);
-        let is_own = |(load, _): &&(usize, _)| self.history.loads[*load].id == self.options.load_id;
-        let Some((index, past)) = loads.iter().find(is_own).or(loads.first()).copied() else {
-            return self.judge_unknown(file);
-        };
+        let Some((index, past)) = self.repeated_load(file) else { return self.judge_unknown(file) };
         let PastLoad { id, state, loaded_at_ms, .. } = &self.history.loads[index];
         let state = match state {
             LoadState::OnlinePending if *id == self.options.load_id => return Ok(None),
@@ -260,8 +292,7 @@ impl<'a> Planner<'a> {
                 time_of(self.history.forgotten_until_ms)
             )));
         }
-        let same_path = self.by_path.get(&file.entry.path).filter(|_| !file.path.is_empty());
-        Ok(same_path.map(|index| self.known(*index, KnownFileState::Changed)))
+        Ok(self.last_version(file).map(|(index, _)| self.known(index, KnownFileState::Changed)))
     }
 
     fn known(&self, index: usize, state: KnownFileState) -> KnownFile {

@@ -17,8 +17,9 @@ use tonic::Streaming;
 use super::Call;
 use super::check::{InvalidRows, RowChecker};
 use super::merge::PartialRows;
+use super::new_rows::NewRows;
 use super::online::OnlineRows;
-use super::plan::{ListedFile, content_of, in_file, recipe_of};
+use super::plan::{ListedFile, Plan, content_of, in_file, recipe_of};
 use super::transform::{Transform, Transformed};
 use crate::Error;
 use crate::job::RunningJob;
@@ -67,7 +68,7 @@ impl Destination<'_, '_> {
 
 /// What a call has sent.
 pub(super) struct Received {
-    /// With the numbers of all rows and of the invalid rows.
+    /// With the numbers of the rows.
     pub(super) response: LoadResponse,
     /// The files whose rows were taken. The rows of a call without files count as one file.
     pub(super) files: Vec<LoadedFile>,
@@ -80,8 +81,8 @@ pub(super) struct Receiver<'a, 'b> {
     transform: Transform<'a>,
     csv: CsvOptions,
     listed: &'a [ListedFile],
-    /// For each listed file, whether its rows are taken.
-    is_loaded: &'a [bool],
+    plan: &'a Plan,
+    new_rows: NewRows<'a>,
     destination: Destination<'a, 'b>,
     /// The index of the file whose rows arrive, its rows so far, and the features for which its rows had columns.
     file: Option<usize>,
@@ -99,6 +100,7 @@ impl<'a, 'b> Receiver<'a, 'b> {
         job: &'a RunningJob,
         query: &'a QueryHandle,
         Call { options, files, plan, checker, .. }: &'a Call,
+        new_rows: NewRows<'a>,
         destination: Destination<'a, 'b>,
     ) -> Self {
         let escape = match options.csv_escape() {
@@ -114,7 +116,8 @@ impl<'a, 'b> Receiver<'a, 'b> {
             transform: Transform::new(query, &job.caller, &checker.group, options),
             csv: CsvOptions { escape, null: options.csv_null.clone() },
             listed: files,
-            is_loaded: &plan.is_loaded,
+            plan,
+            new_rows,
             destination,
             file: None,
             file_rows: 0,
@@ -127,6 +130,17 @@ impl<'a, 'b> Receiver<'a, 'b> {
 
     /// Checks all rows up to the message `commit`. Passes them on until one is invalid.
     pub(super) async fn run(mut self, messages: &mut Streaming<LoadRequest>) -> Result<Received, Error> {
+        let read = self.read(messages).await;
+        self.new_rows.finish(read.is_ok() && self.received.response.invalid_rows == 0).await?;
+        read?;
+        let response = &mut self.received.response;
+        if response.invalid_rows == 0 {
+            response.rows -= response.unchanged_rows + response.purged_rows;
+        }
+        Ok(self.received)
+    }
+
+    async fn read(&mut self, messages: &mut Streaming<LoadRequest>) -> Result<(), Error> {
         loop {
             let taken = match self.job.unless_stopped(async { Ok(next_part(messages).await?) }).await? {
                 Part::Commit(true) => break,
@@ -137,7 +151,7 @@ impl<'a, 'b> Receiver<'a, 'b> {
                 Part::Ipc(_) | Part::Text(_) if self.file.is_none() && !self.listed.is_empty() => {
                     return Err(out_of_order());
                 }
-                Part::Ipc(_) | Part::Text(_) if self.file.is_some_and(|index| !self.is_loaded[index]) => continue,
+                Part::Ipc(_) | Part::Text(_) if self.file.is_some_and(|index| !self.plan.is_loaded[index]) => continue,
                 Part::Ipc(stream) if self.text.is_none() => self.add_stream(stream).await,
                 Part::Text(bytes) => self.add_text(&bytes).await,
                 _ => return Err(out_of_order()),
@@ -146,10 +160,10 @@ impl<'a, 'b> Receiver<'a, 'b> {
         }
         self.go_to_file(self.listed.len()).await?;
         if self.listed.is_empty() {
-            let (content, rows) = (content_of(self.hash.finish().as_ref()), self.received.response.rows);
+            let (content, rows) = (content_of(self.hash.clone().finish().as_ref()), self.received.response.rows);
             self.received.files.push(LoadedFile { content, rows, ..LoadedFile::default() });
         }
-        Ok(self.received)
+        Ok(())
     }
 
     /// Ends the present file, and begins the file with this index.
@@ -157,16 +171,21 @@ impl<'a, 'b> Receiver<'a, 'b> {
         self.decode_text(true).await.map_err(|error| self.in_file(error))?;
         self.note_missing_features().map_err(|error| self.in_file(error.into()))?;
         self.transform.begin_file();
-        if let Some(index) = self.file.filter(|index| self.is_loaded[*index]) {
-            self.received.files.push(LoadedFile { rows: self.file_rows, ..self.listed[index].entry });
+        if let Some(index) = self.file.filter(|index| self.plan.is_loaded[*index]) {
+            let row_hashes = self.new_rows.end_file();
+            self.received.files.push(LoadedFile { rows: self.file_rows, row_hashes, ..self.listed[index].entry });
         }
         let first = self.file.map_or(0, |index| index + 1);
-        let left_out = self.is_loaded.get(first..next).ok_or_else(out_of_order)?;
+        let left_out = self.plan.is_loaded.get(first..next).ok_or_else(out_of_order)?;
         if let Some(missing) = left_out.iter().position(|is_loaded| *is_loaded) {
             let refusal = ApiError::invalid("the file is listed, but was not sent, so nothing was loaded");
             return Err(in_file(&self.listed[first + missing].path, refusal).into());
         }
         (self.file, self.file_rows) = (Some(next), 0);
+        if let Some(file) = self.listed.get(next).filter(|_| self.plan.is_loaded[next]) {
+            let begun = self.new_rows.begin_file(&file.path, self.plan.last_versions[next]).await;
+            begun.map_err(|error| self.in_file(error))?;
+        }
         Ok(())
     }
 
@@ -253,7 +272,12 @@ impl<'a, 'b> Receiver<'a, 'b> {
             match self.checker.check(&rows)? {
                 Err(invalid) => self.add_invalid(invalid, origins.as_deref()),
                 Ok(_) if self.received.response.invalid_rows > 0 => {}
-                Ok(rows) => self.destination.add(rows).await?,
+                Ok(rows) => {
+                    let rows = self.new_rows.filter(rows, &mut self.received.response).await?;
+                    if !rows.event_times.is_empty() {
+                        self.destination.add(rows).await?;
+                    }
+                }
             }
         }
         self.received.response.rows += rows.num_rows() as u64;

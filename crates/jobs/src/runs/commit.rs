@@ -78,10 +78,9 @@ impl Commit<'_> {
         match self.write_all().await {
             Ok(runs) if !runs.is_empty() => {
                 let files = vec![LoadedFile { rows: runs.iter().map(|run| run.rows).sum(), ..LoadedFile::default() }];
-                let outcome = self
-                    .load
-                    .commit(LoadRecord { state: LoadState::CompleteOffline, files, fingerprint: None, again: true })
-                    .await?;
+                let state = LoadState::CompleteOffline;
+                let record = LoadRecord { state, files, fingerprint: None, again: true, compared_until: None };
+                let outcome = self.load.commit(record).await?;
                 Ok((outcome == LoadOutcome::Committed).then_some(runs))
             }
             nothing => {

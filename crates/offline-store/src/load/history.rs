@@ -16,6 +16,7 @@ use object_store::ObjectStoreExt;
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
 
+use super::row_hashes::RowHashes;
 use super::runs::RunLog;
 use crate::blocking::run_blocking;
 use crate::table::append_operation;
@@ -142,6 +143,9 @@ pub struct LoadedFile {
     pub path: u64,
     /// The number of its rows.
     pub rows: u64,
+    /// `None` for rows without a path.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub row_hashes: Option<RowHashes>,
 }
 
 impl LoadHistory {
@@ -202,10 +206,12 @@ impl LoadHistory {
     }
 }
 
-/// Whether one of the loads has had one of these input files.
+/// Whether one of the loads has had the path or the content of one of these input files.
 pub(super) fn has_any(loads: &[PastLoad], files: &[LoadedFile]) -> bool {
-    let files: HashSet<_> = files.iter().map(|file| (file.content, file.partition)).collect();
-    loads.iter().flat_map(|load| &load.files).any(|file| files.contains(&(file.content, file.partition)))
+    let (paths, contents): (HashSet<_>, HashSet<_>) =
+        files.iter().map(|file| (file.path, (file.content, file.partition))).collect();
+    let mut others = loads.iter().flat_map(|load| &load.files);
+    others.any(|file| paths.contains(&file.path) || contents.contains(&(file.content, file.partition)))
 }
 
 impl OfflineTable {
@@ -328,10 +334,10 @@ fn path_of(number: i64) -> Path {
 }
 
 #[cfg(test)]
-mod tests {
+pub(super) mod tests {
     use super::*;
 
-    fn load(loaded_at_ms: u64, files: usize) -> PastLoad {
+    pub(in crate::load) fn load(loaded_at_ms: u64, files: usize) -> PastLoad {
         PastLoad {
             id: loaded_at_ms.to_string(),
             loaded_at_ms,

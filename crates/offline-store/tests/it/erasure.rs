@@ -31,6 +31,7 @@ fn record() -> LoadRecord {
         files: vec![LoadedFile::default()],
         fingerprint: None,
         again: false,
+        compared_until: None,
     }
 }
 

@@ -118,6 +118,7 @@ async fn a_rewind_must_take_back_what_loads_have_committed_later() {
         files: vec![LoadedFile::default()],
         fingerprint: None,
         again: true,
+        compared_until: None,
     };
     let mut early = table.begin_load("early", None, (true, None), 1 << 20).await.expect("begun");
     let mut late = table.begin_load("late", None, (true, None), 1 << 20).await.expect("begun");

@@ -24,15 +24,31 @@ pub(in crate::commands) fn describe_outcome(group: &str, response: &LoadResponse
     let text = match (invalid_rows, already_loaded) {
         (1.., _) => invalid().map(line).collect(),
         (0, true) => format!("{group}: nothing has changed, because all rows were loaded before"),
-        (0, false) => format!("{group}: loaded {rows} rows, and sent {online_records} to the online store"),
+        (0, false) => {
+            let loaded = format!("{group}: loaded {rows} rows, and sent {online_records} to the online store");
+            [loaded].into_iter().chain(left_out(response)).collect::<Vec<_>>().join("\n")
+        }
     };
     let invalid: Vec<_> = invalid().map(|it| json!({"file": it.path, "row": it.row, "reason": it.reason})).collect();
     let json = json!({
         "feature_group": group, "already_loaded": already_loaded, "rows": rows, "files": files,
         "online_records": online_records, "invalid_rows": invalid_rows, "first_invalid_rows": invalid,
-        "missing_features": response.missing_features,
+        "missing_features": response.missing_features, "unchanged_rows": response.unchanged_rows,
+        "purged_rows": response.purged_rows,
     });
     (text, json)
+}
+
+/// A line for each reason for which rows were left out.
+fn left_out(response: &LoadResponse) -> impl Iterator<Item = String> + use<> {
+    let reasons = [
+        (response.unchanged_rows, "their files had when they were last loaded; --again loads these too"),
+        (response.purged_rows, "are older than a purge of their records"),
+    ];
+    reasons
+        .into_iter()
+        .filter(|(rows, _)| *rows > 0)
+        .map(|(rows, reason)| format!("left out {rows} rows that {reason}"))
 }
 
 /// The sum of the responses to one command.
@@ -58,6 +74,8 @@ impl<'a> Report<'a> {
         id.clone_into(&mut self.id);
         total.already_loaded &= response.already_loaded;
         total.rows += response.rows;
+        total.unchanged_rows += response.unchanged_rows;
+        total.purged_rows += response.purged_rows;
         total.files += response.files;
         total.online_records += response.online_records;
         total.invalid_rows = response.invalid_rows;
@@ -108,7 +126,7 @@ impl<'a> Report<'a> {
                 "{group}: loaded {rows} rows, and sent {online_records} to the online store as the newest of their records (load {id})"
             ),
         });
-        lines.extend(self.advice());
+        lines.extend(left_out(&self.total).chain(self.advice()));
         lines.join("\n")
     }
 
@@ -116,9 +134,7 @@ impl<'a> Report<'a> {
         let (name, time, id) = (self.name(known.file), time_text(known.loaded_at_ms), &known.load_id);
         match (known.state(), known.later_loads) {
             (KnownFileState::Duplicate, _) => format!("skipped {name}: a later file of this load is the same"),
-            (KnownFileState::Changed, _) => {
-                format!("{name} has changed since it was loaded at {time}: all its rows were loaded, also the old ones")
-            }
+            (KnownFileState::Changed, _) => format!("{name} has changed since it was loaded at {time}"),
             (_, 0) => format!("skipped {name}: loaded at {time} (load {id})"),
             (_, later) => format!("skipped {name}: loaded at {time} (load {id}); later loads: {later}"),
         }
@@ -150,7 +166,8 @@ impl<'a> Report<'a> {
             "rows": rows, "files": files, "online_records": online_records, "invalid_rows": invalid_rows,
             "first_invalid_rows": self.total.first_invalid_rows.iter().map(invalid).collect::<Vec<_>>(),
             "skipped_files": self.skipped().map(known).collect::<Vec<_>>(),
-            "missing_features": self.total.missing_features,
+            "missing_features": self.total.missing_features, "unchanged_rows": self.total.unchanged_rows,
+            "purged_rows": self.total.purged_rows,
             "changed_files": self.changed().map(known).collect::<Vec<_>>(),
         })
     }
