@@ -76,8 +76,8 @@ pub use import::{
     ImportReport, ImportSummary, ImportedContent, ImportedFile, OutsideFile, RejectedFiles, is_data_file,
 };
 pub use layout::is_granary_file_name;
-pub use load::history::{LoadHistory, LoadStage, LoadState, LoadedFile, PastLoad};
-pub use load::row_hashes::{RowHashWriter, RowHashes};
+pub use load::history::{LoadHistory, LoadStage, LoadState, LoadedFile, PastLoad, RowHashes};
+pub use load::row_hashes::RowHashWriter;
 pub use load::runs::{PastRun, RunLog, Unpublished};
 pub use load::{Load, LoadOutcome, LoadRecord, LoadRows};
 pub use markers::Markers;

@@ -16,7 +16,6 @@ use object_store::ObjectStoreExt;
 use object_store::path::Path;
 use serde::{Deserialize, Serialize};
 
-use super::row_hashes::RowHashes;
 use super::runs::RunLog;
 use crate::blocking::run_blocking;
 use crate::table::append_operation;
@@ -146,6 +145,15 @@ pub struct LoadedFile {
     /// `None` for rows without a path.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub row_hashes: Option<RowHashes>,
+}
+
+/// Where the hashes of one file's rows are.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RowHashes {
+    pub(super) object: u64,
+    pub(super) first: u64,
+    pub(super) count: u64,
+    pub(super) crc32: u32,
 }
 
 impl LoadHistory {

@@ -10,25 +10,15 @@ use futures::TryStreamExt;
 use object_store::buffered::BufWriter;
 use object_store::path::Path;
 use object_store::{ObjectMeta, ObjectStoreExt};
-use serde::{Deserialize, Serialize};
 use tokio::io::AsyncWriteExt;
 
-use super::history::LoadHistory;
+use super::history::{LoadHistory, RowHashes};
 use crate::{Error, OfflineTable};
 
 pub(crate) const DIRECTORY: &str = "_granary/loaded-rows";
 const HASH_BYTES: usize = size_of::<u128>();
 /// A request for a whole large object would time out.
 const HASHES_PER_REQUEST: u64 = 1 << 19;
-
-/// Where the hashes of one file's rows are.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct RowHashes {
-    object: u64,
-    first: u64,
-    count: u64,
-    crc32: u32,
-}
 
 impl RowHashes {
     /// The memory that [`OfflineTable::read_row_hashes`] needs.
