@@ -24,6 +24,8 @@ use crate::tables::valid_rows::{is_restore, without_reverts};
 
 /// The column that says whether a request selects an event.
 pub const SELECTED: &str = "granary_selected";
+/// A revert of up to so many records reads only the pages that may have these records.
+const LISTED_KEYS_MAX: usize = 1_000;
 
 type Batches = BoxStream<'static, Result<RecordBatch, Error>>;
 
@@ -63,6 +65,15 @@ impl TableHistory {
                 .filter(is_selected.clone())?
                 .select([key.clone().alias("granary_affected")])?
                 .distinct()?;
+            // The files skip pages by a list of keys, but not by a join.
+            let keys = affected.clone().limit(0, Some(LISTED_KEYS_MAX + 1))?.collect().await?;
+            let keys =
+                keys.iter().flat_map(|it| (0..it.num_rows()).map(|row| ScalarValue::try_from_array(it.column(0), row)));
+            let keys = keys.map(|key| key.map(lit)).collect::<Result<Vec<_>, _>>()?;
+            if keys.len() <= LISTED_KEYS_MAX {
+                history =
+                    history.filter(if keys.is_empty() { lit(false) } else { key.clone().in_list(keys, false) })?;
+            }
             let features = group.schema.features().iter().map(|feature| feature.name.as_str());
             let provenance = [
                 EVENT_TIME,

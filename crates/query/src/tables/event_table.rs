@@ -2,7 +2,7 @@
 //! newest values.
 //!
 //! A scan takes a lower bound of the event time from the query. That is right for both tables, because an older row never
-//! replaces a newer row. Any other condition applies only after the winning rows are chosen.
+//! replaces a newer row. It also takes conditions on the record identifier alone. Any other condition applies only after the winning rows are chosen.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,8 +10,9 @@ use std::sync::Arc;
 use arrow::array::{ArrayRef, AsArray, BooleanArray};
 use arrow::datatypes::{DataType, Int64Type, Schema, SchemaRef};
 use datafusion::catalog::{Session, TableProvider};
+use datafusion::common::tree_node::TreeNode;
 use datafusion::common::{ScalarValue, exec_err};
-use datafusion::datasource::provider_as_source;
+use datafusion::datasource::{ViewTable, provider_as_source};
 use datafusion::error::Result;
 use datafusion::functions_window::expr_fn::{rank, row_number};
 use datafusion::logical_expr::{
@@ -46,7 +47,7 @@ pub(crate) struct EventSource {
     /// Without reverted events.
     rows: Arc<dyn TableProvider>,
     /// The same, if they have patches.
-    pub(super) patched: Option<PatchedTable>,
+    pub(crate) patched: Option<PatchedTable>,
     /// Imported rows of one event can have the same write stamp.
     pub(super) has_imports: bool,
     pub(crate) removed: Option<RemovedHistory>,
@@ -76,6 +77,19 @@ pub(crate) struct EventTable {
 impl EventSource {
     pub(crate) fn new(group: Arc<FeatureGroup>, rows: Arc<dyn TableProvider>) -> Self {
         Self { group, rows, patched: None, has_imports: false, removed: None, rewritten: Mutex::default() }
+    }
+
+    /// The same table with only the records whose identifiers meet a condition.
+    fn of_records(&self, condition: Expr) -> Result<Self> {
+        let rows = rows_in(Arc::clone(&self.rows), &(i64::MIN..i64::MAX))?.filter(condition)?.build()?;
+        let all = Self::new(Arc::clone(&self.group), Arc::new(ViewTable::new(rows, None)));
+        let patched = |_| PatchedTable::new(Arc::clone(&all.group), Arc::clone(&all.rows), Arc::clone(&all.rows));
+        Ok(Self {
+            patched: self.patched.as_ref().map(patched),
+            has_imports: self.has_imports,
+            removed: self.removed,
+            ..all
+        })
     }
 
     /// The events of a period, with the patches before `until_us` as later writes of them, and the markers of expiries.
@@ -167,6 +181,19 @@ impl EventTable {
         micros.checked_add(delay + i64::from(*op == Operator::Gt))
     }
 
+    /// Whether a condition only compares the record identifier with constants, and so holds for all rows of a record or none.
+    fn selects_records(&self, filter: &Expr) -> bool {
+        let identifier = &self.source.group.record_identifier_feature().name;
+        let is_other = |part: &Expr| {
+            Ok(match part {
+                Expr::Column(column) => column.name != *identifier,
+                Expr::Literal(..) | Expr::BinaryExpr(_) | Expr::InList(_) | Expr::Cast(_) => false,
+                _ => true,
+            })
+        };
+        matches!(filter.exists(is_other), Ok(false))
+    }
+
     fn plan_scan<'a>(
         &'a self,
         state: &'a dyn Session,
@@ -177,9 +204,14 @@ impl EventTable {
         Box::pin(async move {
             let indexes = projection.cloned().unwrap_or_else(|| (0..self.schema.fields().len()).collect());
             let columns: Vec<_> = indexes.into_iter().map(|index| self.schema.field(index).name().as_str()).collect();
+            let source = match filters.iter().filter(|it| self.selects_records(it)).cloned().reduce(Expr::and) {
+                Some(condition) => Arc::new(self.source.of_records(condition)?),
+                None => Arc::clone(&self.source),
+            };
+            let table = Self { source, reading: self.reading, period: self.period_of(filters), schema: self.schema() };
             let plan = match self.reading {
-                Reading::Latest => self.latest(state, &self.period_of(filters), &columns).await?,
-                _ => self.events(state, self.period_of(filters), &columns).await?,
+                Reading::Latest => table.latest(state, &table.period, &columns).await?,
+                _ => table.events(state, table.period.clone(), &columns).await?,
             };
             state.create_physical_plan(&plan).await
         })
@@ -251,6 +283,7 @@ impl TableProvider for EventTable {
     fn supports_filters_pushdown(&self, filters: &[&Expr]) -> Result<Vec<TableProviderFilterPushDown>> {
         let support = |filter: &&Expr| match self.lower_bound(filter) {
             Some(_) => TableProviderFilterPushDown::Exact,
+            None if self.selects_records(filter) => TableProviderFilterPushDown::Inexact,
             None => TableProviderFilterPushDown::Unsupported,
         };
         Ok(filters.iter().map(support).collect())
@@ -263,7 +296,7 @@ fn rows_in(table: Arc<dyn TableProvider>, period: &Range<i64>) -> Result<Logical
     LogicalPlanBuilder::scan("events", provider_as_source(table), None)?.filter(is_in(period))
 }
 
-fn is_in(period: &Range<i64>) -> Expr {
+pub(super) fn is_in(period: &Range<i64>) -> Expr {
     let from = (period.start > i64::MIN).then(|| ident(EVENT_TIME).gt_eq(time(period.start)));
     let until = (period.end < i64::MAX).then(|| ident(EVENT_TIME).lt(time(period.end)));
     from.into_iter().chain(until).reduce(Expr::and).unwrap_or(lit(true))
