@@ -215,8 +215,8 @@ impl Tally {
     /// Returns the first refusal, whose kind determines the exit code.
     fn verdict(&self) -> anyhow::Result<()> {
         let Some((position, error)) = self.reported.first() else { return Ok(()) };
-        let (refused, unit) = (self.refused, position.unit);
-        let message = format!("{refused} {unit}s were refused, first in {}: {error}", self.describe(*position));
+        let refused = crate::output::counted(self.refused as usize, position.unit);
+        let message = format!("refused {refused}, first in {}: {error}", self.describe(*position));
         Err(Error::new(error.kind, message).into())
     }
 }
