@@ -111,8 +111,8 @@ class Source:
 
         Returns:
             A row for each message, with `message_id`, `rejected_at`, `topic`, `partition`, `offset`, `reason`,
-            `timestamp_ms`, the bytes `key` and `value`, and `value_bytes`. That is the length of the message's value,
-            of which `value` may have only the beginning.
+            `timestamp_ms`, `record`, the bytes `key` and `value`, and `value_bytes`. That is the length of the
+            message's value, of which `value` may have only the beginning.
         """
         return self._scan(self.rejected_group, limit)
 

@@ -4,7 +4,7 @@ use std::fmt;
 
 use granary_router::OnlineRecord;
 use granary_types::record::RawValue;
-use granary_types::rejected_messages::{MESSAGE_ID, REJECTED_AT};
+use granary_types::rejected_messages::{MESSAGE_ID, RECORD, REJECTED_AT};
 use granary_types::{Error, ErrorKind, Scalar, WriteId};
 
 use crate::kafka::Message;
@@ -51,6 +51,8 @@ pub(crate) struct Rejected {
     /// With the beginnings of key and value.
     pub(crate) message: Message,
     value_bytes: Option<usize>,
+    /// The identifier of the record that the message is about, by which a purge finds the message.
+    pub(crate) record: Option<String>,
 }
 
 impl Rejected {
@@ -65,6 +67,7 @@ impl Rejected {
             reason: reason.message.clone(),
             message: kept,
             value_bytes: message.value.as_ref().map(Vec::len),
+            record: None,
         }
     }
 
@@ -87,6 +90,7 @@ impl Rejected {
                 value: bytes("value"),
             },
             value_bytes: number("value_bytes").map(|len| len as usize),
+            record: scalar(RECORD).map(Scalar::text),
         })
     }
 
@@ -121,7 +125,7 @@ impl Rejected {
 
     pub(crate) fn values(&self, topic: &str) -> Vec<(&'static str, RawValue)> {
         let bytes = |bytes: &Option<Vec<u8>>| bytes.as_deref().map(|bytes| Scalar::Bytes(bytes).into());
-        let others: [(_, Option<RawValue>); 8] = [
+        let others: [(_, Option<RawValue>); 9] = [
             ("topic", Some(topic.into())),
             ("partition", Some(i64::from(self.id.partition).into())),
             ("offset", Some(self.id.offset.cast_signed().into())),
@@ -130,6 +134,7 @@ impl Rejected {
             ("key", bytes(&self.message.key)),
             ("value", bytes(&self.message.value)),
             ("value_bytes", self.value_bytes.map(|len| (len as i64).into())),
+            (RECORD, self.record.clone().map(Into::into)),
         ];
         self.key_values()
             .into_iter()

@@ -7,6 +7,7 @@ use std::time::Duration;
 use granary_proto::internal::{MessageFingerprint, PartitionProgress, SourceOffset};
 use granary_router::SourceWrite;
 use granary_runtime::Runtime;
+use granary_types::rejected_messages::RECORD;
 use granary_types::{Error, ErrorKind, RecordIdentifier, WriteKind};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
 
@@ -239,6 +240,10 @@ pub(crate) fn reject(
     now_us: i64,
 ) -> Result<SourceWrite, Error> {
     let (id, offset) = place_of(encoder, claim, message);
-    let write = encoder.encode_rejected(WriteKind::Put, &Rejected::new(id, message, reason, now_us), offset);
+    let mut rejected = Rejected::new(id, message, reason, now_us);
+    if encoder.definitions.rejected_group.schema.by_name(RECORD).is_some() {
+        rejected.record = encoder.record_of(message).map(|record| record.text());
+    }
+    let write = encoder.encode_rejected(WriteKind::Put, &rejected, offset);
     write.map_err(|error| Error::new(ErrorKind::Internal, format!("keep the rejected message {id}: {error}")))
 }

@@ -11,8 +11,11 @@ pub const MESSAGE_ID: &str = "message_id";
 /// The event time.
 pub const REJECTED_AT: &str = "rejected_at";
 
+/// The record identifier that a message has in the source's group; null if the message does not tell. Groups of version
+/// 0.1.0 lack this feature.
+pub const RECORD: &str = "record";
 /// The features of the group. `value_bytes` is the length of the message's value, of which `value` may have only the beginning.
-pub const FEATURES: [(&str, FeatureType); 10] = [
+pub const FEATURES: [(&str, FeatureType); 11] = [
     (MESSAGE_ID, FeatureType::String),
     (REJECTED_AT, FeatureType::Timestamp),
     ("topic", FeatureType::String),
@@ -23,6 +26,7 @@ pub const FEATURES: [(&str, FeatureType); 10] = [
     ("key", FeatureType::Bytes),
     ("value", FeatureType::Bytes),
     ("value_bytes", FeatureType::Integral),
+    (RECORD, FeatureType::String),
 ];
 
 /// What makes a feature group the group of a source's rejected messages.
