@@ -27,11 +27,11 @@ class Changes:
     """Some events of a feature group, from a `Subscription`.
 
     Attributes:
-        rows: One row for each event, in order for each record; perhaps none. The columns are the features, and then
-            those of `<group>$raw` in SQL, such as `granary_operation` and `granary_event_time`.
+        rows: One row for each event, in order for each record, and each loaded row; perhaps none. The columns are the
+            features, and then those of `<group>$raw` in SQL, such as `granary_operation` and `granary_event_time`.
         position: Stands for these and all earlier events. Store it with what you have made of the rows.
         is_caught_up: Whether you now have all events from before the subscription began, or last continued after a fault.
-        table_changed_at: The time of the last load, import, purge or change of the retention. These have no events,
+        table_changed_at: The time of the last load, import, purge or change of the retention. Only loads have rows here,
             so read the group again if this time changes. The first `Changes` after a position has the time as of that position.
     """
 

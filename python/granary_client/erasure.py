@@ -29,7 +29,7 @@ class PurgeReceipt(Card):
         erased_rows: The rows that left the tables. A purge that was interrupted counts only those of its last attempt.
         erased_queries: The queries of Athena and of saved training sets whose texts were erased.
         deleted_feature_group_ids: The deleted groups of the name that were purged too.
-        lost_pins: The pinned training sets that can no longer be rebuilt.
+        lost_pins: The saved training sets that have lost all their rows.
         not_reached: Single objects that may still have a record, and then the places that a purge never searches.
         in_backup_until: Until when the backup may have the erased bytes; None with `backups`, or if none is enabled.
     """

@@ -125,8 +125,8 @@ class QueryCalls:
                 the list of its features.
             ignore_ttl: Also joins values whose time to live had passed at the cut-off, which a model is not served.
             only_written_by_cut_off: Also ignores values that were written after the cut-off.
-            name: Saves the labels and the table versions, so that `rebuild_training_set` can make the set again.
-            pin: Keeps these table versions until the set is deleted or unpinned, or a record is erased.
+            name: Saves the rows, so that `rebuild_training_set` returns them until the set is deleted.
+            pin: Has no effect: every saved set is kept.
             to: Writes the rows as they arrive to this `.parquet`, `.arrow` or `.csv` file, locally or at an `s3://`
                 URL. A query that fails leaves an older file unchanged. CSV cannot hold lists.
             rows_per_file: Makes `to` a new directory of files `part-00000.parquet`, … with at most this many rows each.
@@ -254,7 +254,7 @@ class QueryCalls:
         rows_per_file: int | None = None,
         timeout: float = BULK_TIMEOUT,
     ) -> Table | int:
-        """Makes a saved training set again: the same rows in the same order, whatever was written or reverted since.
+        """Returns a saved training set: the same rows in the same order, whatever has happened since but a purge.
 
         Args:
             name: The `name` that `training_set` was given.
@@ -265,7 +265,7 @@ class QueryCalls:
             column. With `to`, the result is the number of rows.
 
         Raises:
-            NotFound: If there is no such set, or if a purge, a vacuum or the deletion of a group has taken its data.
+            NotFound: If there is no such set, or if it is lost, as after the drop of a group.
             PermissionDenied: If you are neither the creator of the set nor an administrator.
         """
         result_files.check_options(to, rows_per_file)
@@ -275,12 +275,12 @@ class QueryCalls:
         return Table(joins.restore_cut_off(self._connection.run(call)))
 
     def pin_training_set(self, name: str, *, timeout: float = BULK_TIMEOUT) -> SavedTrainingSet:
-        """Keeps the table versions of a saved training set from a vacuum. Raises as `rebuild_training_set` does."""
-        return self._connection.run(saved_sets.pin(name, True, timeout))
+        """Checks that a saved training set has its rows. Raises as `rebuild_training_set` does."""
+        return self._connection.run(saved_sets.pin(name, timeout))
 
     def unpin_training_set(self, name: str, *, timeout: float = BULK_TIMEOUT) -> SavedTrainingSet:
-        """Lets a vacuum delete the table versions of a saved training set."""
-        return self._connection.run(saved_sets.pin(name, False, timeout))
+        """The same as `pin_training_set`. To free the space of a set, delete it."""
+        return self.pin_training_set(name, timeout=timeout)
 
     def set_baseline(
         self,
@@ -343,7 +343,7 @@ class QueryCalls:
         return self._connection.run(skew.measure_skew(parse_service(service), since, until, timeout))
 
     def delete_training_set(self, name: str, *, timeout: float = BULK_TIMEOUT) -> None:
-        """Deletes a saved training set with its labels and its pin. Only its creator and administrators may."""
+        """Deletes a saved training set with its rows. Only its creator and administrators may."""
         self._connection.run(saved_sets.delete(name, timeout))
 
     @overload

@@ -27,7 +27,7 @@ _DELETE = Method(_SERVICE + "DeleteTrainingSet", wire.SavedTrainingSet, is_repea
 
 @dataclass(frozen=True)
 class SavedTrainingSet(Card):
-    """What Granary has kept of a training set, besides its labels.
+    """What Granary has kept of a training set, besides its rows.
 
     Attributes:
         name: For `rebuild_training_set`.
@@ -38,8 +38,8 @@ class SavedTrainingSet(Card):
         features: Each as `group:feature` or `role:feature`, in the order of the columns.
         table_versions: The version that was read, by group or role. `as_of` of `training_set` takes this dict.
         only_written_by_cut_off: As in `training_set`.
-        pinned: Whether a vacuum keeps these table versions.
-        lost_because: Why the set cannot be rebuilt after a purge or the deletion of a group; otherwise None.
+        pinned: True unless the set is lost.
+        lost_because: Why the set has no rows any more, such as the drop of a group; otherwise None.
         created_by: The principal; empty without authentication.
         created_at: In UTC.
     """
@@ -60,7 +60,7 @@ class SavedTrainingSet(Card):
 
 def listing(timeout: float) -> Call[list[SavedTrainingSet]]:
     """Lists the sets that the caller may see."""
-    shown = "name", "rows", "service", "table_versions", "pinned", "created_at", "lost_because"
+    shown = "name", "rows", "service", "table_versions", "created_at", "lost_because"
     request = wire.ListTrainingSetsRequest()
     return Call(_LIST, request, lambda response: Listing(map(_parse, response.training_sets), *shown), timeout)
 
@@ -78,13 +78,13 @@ def set_baseline(service: ServiceVersion, name: str, ignore: list[str], timeout:
     return Call(_SET_BASELINE, request, lambda _: None, timeout)
 
 
-def pin(name: str, pinned: bool, timeout: float) -> Call[SavedTrainingSet]:
-    """Pins the table versions of a set, or releases them."""
-    return Call(_PIN, wire.PinTrainingSetRequest(name=name, pinned=pinned), _parse, timeout)
+def pin(name: str, timeout: float) -> Call[SavedTrainingSet]:
+    """Returns a set that has its rows."""
+    return Call(_PIN, wire.PinTrainingSetRequest(name=name, pinned=True), _parse, timeout)
 
 
 def delete(name: str, timeout: float) -> Call[None]:
-    """Deletes a set with its labels and its pins."""
+    """Deletes a set with its rows."""
     return Call(_DELETE, wire.TrainingSetName(name=name), lambda _: None, timeout)
 
 

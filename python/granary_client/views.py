@@ -123,8 +123,8 @@ class FeatureView:
         """Returns when the view is up to date. A name without a version means the newest version here.
 
         A view with windows then has its history, and all puts, corrections, deletes, loads and reverts so far. It
-        serves what a training set gives for the same cut-off. A scheduled view then serves the runs that were due. If
-        one of these runs fails, the call raises that error. `timeout` is in seconds.
+        serves what a training set gives for the same cut-off. A scheduled view then serves the runs that were due, and
+        its past runs have all these changes. If a run fails, the call raises that error. `timeout` is in seconds.
         """
         self._connection.run(_wait(self.name, timeout))
 
@@ -146,7 +146,7 @@ class FeatureView:
         Args:
             first_end: The earliest end of a run: a datetime with a time zone, or a timedelta for so long ago.
             last_end: The latest end, which is included. The default is now. Runs that are not due are left out.
-            replace: Also computes the view's existing runs again, so that they count late events.
+            replace: Also computes the view's existing runs again.
             timeout: Seconds to wait; by default no limit. The job goes on after a timeout.
             detach: Returns the job at once, and not at its end.
 

@@ -77,19 +77,36 @@ def test_each_kind_of_event_comes_once_from_any_position(store: granary.DevStore
     assert by_record(rows_of(group.subscribe("beginning", until_caught_up=True))) == [(0, "put", -1), *events]
 
 
-def test_loads_and_purges_have_no_events_but_are_announced(store: granary.DevStore, group: granary.FeatureGroup) -> None:
+def test_a_load_has_rows_and_a_purge_is_announced(store: granary.DevStore, group: granary.FeatureGroup) -> None:
     start = end_of(group)
     with group.subscribe() as live:
         group.load(pa.table({"id": [1], "at": [now()], "n": [1], "tags": [["a"]]}), online=True)
-        assert next(changes for changes in live if changes.table_changed_at).rows.dicts() == []
+        assert by_record(rows_of(take(live, 1))) == [(1, "put", 1)]
     group.put([{"id": id, "at": now(), "n": 2} for id in (2, 3)])
     before = end_of(group).table_changed_at
     group.purge([3])
     messages = list(group.subscribe(start.position, until_caught_up=True))
-    assert by_record(rows_of(messages)) == [(2, "put", 2)]
+    assert by_record(rows_of(messages)) == [(1, "put", 1), (2, "put", 2)]
     assert messages[0].table_changed_at is None and messages[-1].table_changed_at is not None
     assert start.table_changed_at is None and before is not None
     wait_until(lambda: (end_of(group).table_changed_at or before) > before, "the purge is announced")
+
+
+def test_each_loaded_row_comes_once_from_any_position(group: granary.FeatureGroup) -> None:
+    """The first load fills several messages, and all its rows have one stamp."""
+    at, count = now() - DAY, 20_000
+    group.put({"id": 0, "at": at, "n": -1})
+    group.load(pa.table({"id": range(count), "at": [at] * count, "n": [1] * count, "tags": [["a"]] * count}))
+    group.delete(0, at, hard=True)
+    group.load(pa.table({"id": [0], "at": [at], "n": [2]}), merge=True)
+    group.put([{"id": 1, "at": at, "n": 3}], merge=True)
+    messages = list(group.subscribe("beginning", until_caught_up=True))
+    first = [(0, "put", -1), (0, "put", 1), (0, "reset", None), (0, "put", 2), (1, "put", 1), (1, "put", 3)]
+    assert by_record(rows_of(messages)) == first + [(id, "put", 1) for id in range(2, count)]
+    assert sum(len(it.rows) > 0 for it in messages) > 1
+    for index, changes in enumerate(messages):
+        rest = rows_of(group.subscribe(changes.position, until_caught_up=True))
+        assert by_record(rest) == by_record(rows_of(messages[index + 1 :]))
 
 
 def test_no_purged_row_comes_after_the_news_of_the_purge(store: granary.DevStore, new_name: NewName) -> None:

@@ -87,6 +87,15 @@ def test_the_next_version_of_a_delta_table_brings_no_purged_record_back(store, s
     assert values(store, shops) == {"b": 1}
 
 
+def test_a_copy_of_a_file_brings_no_purged_record_back(store, shops, tmp_path):
+    shops.load(write(shops, tmp_path / "first.csv", ("a", 1), ("b", 2)))
+    unloaded = write(shops, tmp_path / "unloaded.csv", ("a", 3), ("c", 3))
+    store.purge(shops.name, ["a"])
+    shops.load(write(shops, tmp_path / "copy.csv", ("a", 1), ("b", 2)))
+    shops.load(unloaded)
+    assert values(store, shops) == {"b": 2, "c": 3}
+
+
 def test_a_purge_keeps_out_only_earlier_events(store, new_name):
     people = store.create_feature_group(
         new_name("people"), {"id": "Integral", "at": "Timestamp"}, record_identifier="id", event_time="at"

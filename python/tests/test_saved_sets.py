@@ -29,28 +29,24 @@ def saved(store: granary.Store, name: str) -> list[granary.SavedTrainingSet]:
     return [it for it in store.training_sets() if it.name == name]
 
 
-def test_a_pinned_set_is_rebuilt_until_it_is_unpinned(store: granary.Store, pairs: granary.FeatureGroup) -> None:
+def test_a_saved_set_is_rebuilt_until_it_is_deleted(store: granary.Store, pairs: granary.FeatureGroup) -> None:
     name, service = pairs.name, store.create_feature_service(pairs.name, [f"{pairs.name}:visits"])
     first = store.training_set(LABELS, service=service, cut_off="cut", name=name)
     [listed] = saved(store, name)
-    assert (listed.rows, listed.service, listed.features, listed.pinned) == (3, service, [f"{name}:visits"], False)
+    assert (listed.rows, listed.service, listed.features, listed.pinned) == (3, service, [f"{name}:visits"], True)
     assert store.pin_training_set(name).pinned
     pairs.load(ROWS.assign(visits=9))
+    assert store.training_set(LABELS, service=service, cut_off="cut", as_of=listed.table_versions).equals(first)
+    store.unpin_training_set(name)
     pairs.optimize()
     pairs.vacuum(grace=dt.timedelta())
     rebuilt = asyncio.run(granary.AsyncStore(store.endpoint).rebuild_training_set(name))
     pd.testing.assert_frame_equal(rebuilt.pandas(), first)
-    assert store.training_set(LABELS, service=service, cut_off="cut", as_of=listed.table_versions).equals(first)
-
-    assert not store.unpin_training_set(name).pinned
-    pairs.vacuum(grace=dt.timedelta())
-    with pytest.raises(granary.NotFound):
-        store.rebuild_training_set(name)
     store.delete_training_set(name)
     assert saved(store, name) == []
 
 
-def test_nothing_is_read_from_a_deleted_group_or_its_successor(
+def test_only_a_saved_set_is_read_from_a_deleted_group_until_its_drop(
     store: granary.Store, pairs: granary.FeatureGroup
 ) -> None:
     store.training_set(LABELS, [pairs.name], cut_off="cut", name=pairs.name, pin=True)
@@ -60,9 +56,13 @@ def test_nothing_is_read_from_a_deleted_group_or_its_successor(
         with pytest.raises(granary.NotFound):
             call()
     store.create_feature_group(pairs.name, ROWS, record_identifier=["user", "shop"], event_time="at").load(ROWS)
-    assert "deleted" in str(saved(store, pairs.name)[0].lost_because)
+    assert store.rebuild_training_set(pairs.name).arrow()["visits"].to_pylist() == [2, 1, 2]
+    store.purge(pairs.name, [r"a\|b|1"])
+    assert store.rebuild_training_set(pairs.name).arrow()["visits"].to_pylist() == [2, 2]
+    store.drop_feature_group(pairs.name)
+    assert "dropped" in str(saved(store, pairs.name)[0].lost_because)
     for method in (store.rebuild_training_set, store.pin_training_set):
-        with pytest.raises(granary.NotFound, match="deleted"):
+        with pytest.raises(granary.NotFound, match="dropped"):
             method(pairs.name)
 
 

@@ -110,7 +110,7 @@ def payments(empty_store: granary.Store) -> Payments:
     return Payments(empty_store)
 
 
-def test_the_history_keeps_what_was_served_until_it_is_replaced(payments: Payments) -> None:
+def test_the_history_follows_all_changes_of_its_input(payments: Payments) -> None:
     group, view = payments.group, payments.define("cards", f"{DAILY} {since(7)}")
     runs, listed = payments.usual(*range(8)), view.runs()
     payments.check("cards", runs)
@@ -131,12 +131,18 @@ def test_the_history_keeps_what_was_served_until_it_is_replaced(payments: Paymen
     group.put([row | {"amount": 1e6} for row in [*payments.some(30), {"id": 502, "at": ago(1), "card": "rare"}]])
     group.revert(began, apply=True)
     assert view.backfill(ago(7)).outcome == {"runs": 0, "rows": 0}
-    payments.check("cards", runs)
+    view.wait()
+    payments.check("cards", payments.usual(*range(8)))
 
-    for first, last in ((4, 3), (2, 2), (7, 0)):
-        view.backfill(ago(first), ago(last), replace=True)
-        runs |= payments.usual(*range(last, first + 1))
-        payments.check("cards", runs)
+    def stored_rows() -> int:
+        return payments.store.feature_group("cards").offline_status().rows
+
+    before = stored_rows()
+    assert view.backfill(ago(7), replace=True).outcome["runs"] == 8 and stored_rows() == before
+    group.put(payments.write([{"id": 503, "at": ago(6.5)}], card="rare", amount=500.0))
+    view.wait()
+    payments.check("cards", payments.usual(*range(8)))
+    assert view.runs().state == "up to date" and stored_rows() == before + 2
 
 
 def test_backfills_in_any_order_give_the_same_history_and_gaps_are_null(payments: Payments) -> None:
@@ -214,12 +220,19 @@ def test_a_new_version_inherits_the_history_and_a_purge_reaches_all_versions(pay
     labels, as_of = pa.table({"card": ["a"], "t": [now()]}), {"cards": first.offline_status().version}
     assert store.training_set(labels, service=service, cut_off="t", as_of=as_of)["usual"].to_pylist() == [old]
 
-    receipt = payments.group.purge([id for id, row in payments.events.items() if row["card"] == "b"])
-    assert any("cards" in place for place in receipt.not_reached)
-    payments.check("cards", runs["cards"])
-    store.purge("cards", "b")
+    purged = [payments.events.pop(id)["id"] for id, row in list(payments.events.items()) if row["card"] == "b"]
+    assert not any("cards" in place for place in payments.group.purge(purged).not_reached)
+    runs = {"cards@1": payments.usual(*range(4)), "cards": payments.usual(*range(4), aggregate="max")}
     for name, own in runs.items():
-        payments.check(name, {end: run.drop("b") for end, run in own.items()})
+        payments.check(name, own)
+    assert store.sql("""SELECT card FROM "cards$raw" WHERE card = 'b'""").dicts() == [] and view.get("b") is None
+
+    # The runs that are made again keep a key out that was purged from the view itself.
+    store.purge("cards", "a")
+    payments.group.put(payments.write([{"id": 600, "at": ago(1.5)}], card="c|d"))
+    for name, aggregate in {"cards@1": "median", "cards": "max"}.items():
+        store.feature_view(name).wait()
+        payments.check(name, {end: run.drop("a") for end, run in payments.usual(*range(4), aggregate=aggregate).items()})
 
 
 def test_a_failing_view_keeps_its_values_harms_no_other_and_recovers(empty_store: granary.Store) -> None:
@@ -240,13 +253,15 @@ def test_a_failing_view_keeps_its_values_harms_no_other_and_recovers(empty_store
     assert "zero" in str(views["ratio"].runs().reason).lower()
     wait_until(lambda: served() == [25, 26, 0], "the other view goes on")
 
-    # This event is three days late, and counts from the next run on.
+    # This event is three days late, so all runs are made again.
     shops.put(row | {"at": row["at"] + HOUR, "fee": 5})
     wait_until(lambda: served() == [20, 21, 5], "the recovery")
+    views["reader"].wait()
     [(first, last)] = views["reader"].runs().history
-    history = [it for it in empty_store.feature_group("reader").history(1).dicts() if it["period_end"] <= last]
+    history = empty_store.sql("SELECT * FROM events(reader) ORDER BY period_end").dicts()
+    history = [it for it in history if it["period_end"] <= last]
     assert [it["period_end"] for it in history] == list(pd.date_range(first, last, freq="3s"))
-    assert [x for x, _ in itertools.groupby(it["x"] for it in history)] == [26, 21]
+    assert [x for x, _ in itertools.groupby(it["x"] for it in history)] == [21]
 
 
 def test_a_view_takes_no_writes_and_keeps_what_it_reads(payments: Payments) -> None:

@@ -86,9 +86,7 @@ def test_five_changes_under_a_served_model(store: granary.DevStore, group: grana
 
     earlier = store.sql(f"SELECT * FROM {group.name} FOR TIMESTAMP AS OF '{before.isoformat()}'").arrow()
     assert earlier.num_rows == 2 and earlier.column_names[:4] == ["id", "at", "n", "s"]
-    with pytest.raises(subprocess.CalledProcessError) as refused:
-        command(store, "training-set", "rebuild", group.name)
-    assert b"score" in refused.value.stderr
+    assert store.rebuild_training_set(group.name).arrow()["score"].to_pylist() == [666]
 
 
 def test_what_is_needed_cannot_be_dropped(store: granary.DevStore, group: granary.FeatureGroup) -> None:

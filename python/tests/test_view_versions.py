@@ -92,8 +92,7 @@ def test_each_reader_keeps_its_version(store: granary.Store, new_name: NewName, 
     assert store.rebuild_training_set(view).arrow()["total_7d"].to_pylist() == [7]
     store.delete_feature_service(f"{service}@1")
     pinned.delete()
-    with pytest.raises(granary.NotFound, match=r"its version .* was deleted"):
-        store.rebuild_training_set(view)
+    assert store.rebuild_training_set(view).arrow()["total_7d"].to_pylist() == [7]
     store.delete_training_set(view)
     assert cards.served(service) == new
 

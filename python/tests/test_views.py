@@ -199,8 +199,7 @@ def test_keys_can_be_composite_computed_and_filtered(store: granary.DevStore, ne
     store.feature_view(name).wait()
     assert store.rebuild_training_set(name).arrow()["n_1h"].to_pylist() == expected
     store.feature_view(name).delete()
-    with pytest.raises(granary.NotFound, match="was deleted"):
-        store.rebuild_training_set(name)
+    assert store.rebuild_training_set(name).arrow()["n_1h"].to_pylist() == expected
     store.delete_training_set(name)
 
 

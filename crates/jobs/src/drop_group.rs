@@ -136,8 +136,8 @@ impl Context {
         let (all, mut deleted): (Vec<_>, _) = (self.catalog.borrow().groups_with_deleted().cloned().collect(), 0);
         for group in groups {
             StatisticsStore::new(&self.warehouse, group)?.delete_all().await?;
-            self.forget_purged_records(&group.name).await?;
-            self.query.delete_labels_of_lost_sets(group).await?;
+            self.forget_purged_records(group).await?;
+            self.query.lose_sets_of(group).await?;
             self.query.erase_queries_that_read(group).await?;
             if group.offline.is_some() {
                 deleted += self.warehouse.drop_table(group, &all).await?;

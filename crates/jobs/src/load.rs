@@ -14,6 +14,7 @@ mod online;
 mod plan;
 mod receive;
 mod resume;
+pub(crate) mod row_hashes;
 mod transform;
 
 use std::sync::Arc;

@@ -47,6 +47,9 @@ impl RunningJob {
     /// # Errors
     /// `Conflict` if a purge of the group runs, or has ended since [`Self::watch_purges`].
     pub(crate) async fn check_no_purge(&self) -> Result<(), Error> {
+        if self.is_purge() {
+            return Ok(());
+        }
         // In this order, because a job's end is stored before its state is deleted.
         let mut ids: Vec<String> = self.store.running().await?.into_keys().collect();
         ids.extend(self.store.ended_ids().await?);
@@ -66,15 +69,20 @@ impl RunningJob {
         Ok(())
     }
 
+    /// A purge makes runs only after the earlier purges have ended, and the later purges wait for it.
+    pub(crate) fn is_purge(&self) -> bool {
+        self.state.borrow().kind() == JobKind::Purge
+    }
+
     /// Whether the job changes a group of this name, or reads it for a scheduled view.
     fn uses(&self, name: &str) -> bool {
         let inputs = self.groups.iter().filter_map(|group| group.schedule.as_ref()).flat_map(|view| &view.inputs);
         self.groups.iter().map(|it| &it.name).chain(inputs.map(|it| &it.name)).any(|own| own.eq_ignore_ascii_case(name))
     }
 
-    /// Waits until no load or revert of the group writes, including those that wait for their takeover.
-    pub(crate) async fn wait_for_writing_jobs(&self, runtime: &Runtime) -> Result<(), Error> {
-        self.wait_while(runtime, || self.writing_job(writes_rows)).await
+    /// Waits until no load, revert or run of a group writes, including those that wait for their takeover.
+    pub(crate) async fn wait_for_writing_jobs(&self, runtime: &Runtime, group: &str) -> Result<(), Error> {
+        self.wait_while(runtime, || async { Ok(self.writing_jobs(group, writes_rows).await?.pop()) }).await
     }
 
     /// Waits while another job brings this load online, which saves the work of doing it twice.
@@ -82,7 +90,7 @@ impl RunningJob {
         self.wait_while(runtime, || self.job_of_load(load_id)).await
     }
 
-    /// Waits for the purges of the group with lower ids, because each purge deletes the files that another purge reads.
+    /// Waits for the purges with lower ids. Also those of other groups may change the same views and saved training sets.
     pub(crate) async fn wait_for_earlier_purges(&self, runtime: &Runtime) -> Result<(), Error> {
         self.wait_while(runtime, || self.earlier_purge()).await
     }
@@ -102,7 +110,7 @@ impl RunningJob {
 
     async fn earlier_purge(&self) -> Result<Option<Job>, Error> {
         for id in self.store.running().await?.into_keys().filter(|id| *id < self.id) {
-            let job = self.other_job_of_group(&id).await?;
+            let job = self.store.job(&id).await?;
             if job.as_ref().is_some_and(|it| it.state() == JobState::Running && it.kind() == JobKind::Purge) {
                 return Ok(job);
             }
@@ -111,7 +119,7 @@ impl RunningJob {
     }
 
     async fn job_of_load(&self, load_id: &str) -> Result<Option<Job>, Error> {
-        for job in self.writing_jobs(|kind| kind == JobKind::Load).await? {
+        for job in self.writing_jobs(&self.group_name(), |kind| kind == JobKind::Load).await? {
             let request = self.store.input(&job.id).await?.and_then(|input| input.request);
             if matches!(request, Some(Request::Load(options)) if options.load_id == load_id) {
                 return Ok(Some(job));
@@ -136,7 +144,7 @@ impl RunningJob {
 
     async fn writer_of_files(&self) -> Result<Option<Job>, Error> {
         for id in self.store.running().await?.into_keys() {
-            if let Some(job) = self.other_job_of_group(&id).await?
+            if let Some(job) = self.other_job_of(&id, &self.group_name()).await?
                 && job.state() == JobState::Running
                 && writes_files(job.kind())
                 && let Some(input) = self.store.input(&id).await?
@@ -150,13 +158,13 @@ impl RunningJob {
 
     /// A running job of the same group and of a selected kind that has begun its change.
     pub(crate) async fn writing_job(&self, is_selected: fn(JobKind) -> bool) -> Result<Option<Job>, Error> {
-        Ok(self.writing_jobs(is_selected).await?.into_iter().next())
+        Ok(self.writing_jobs(&self.group_name(), is_selected).await?.into_iter().next())
     }
 
-    async fn writing_jobs(&self, is_selected: fn(JobKind) -> bool) -> Result<Vec<Job>, Error> {
+    async fn writing_jobs(&self, group: &str, is_selected: fn(JobKind) -> bool) -> Result<Vec<Job>, Error> {
         let mut jobs = Vec::new();
         for (id, _) in self.store.running().await?.into_iter().filter(|(_, objects)| objects.has_decision()) {
-            if let Some(job) = self.other_job_of_group(&id).await?
+            if let Some(job) = self.other_job_of(&id, group).await?
                 && job.state() == JobState::Running
                 && is_selected(job.kind())
                 && let Some(Decision::Complete(_)) = self.store.decision(&id).await?
@@ -167,9 +175,12 @@ impl RunningJob {
         Ok(jobs)
     }
 
-    async fn other_job_of_group(&self, id: &str) -> Result<Option<Job>, Error> {
-        let group = self.state.borrow().feature_group.clone();
-        Ok(self.store.job(id).await?.filter(|job| job.id != self.id && job.feature_group.eq_ignore_ascii_case(&group)))
+    fn group_name(&self) -> String {
+        self.state.borrow().feature_group.clone()
+    }
+
+    async fn other_job_of(&self, id: &str, group: &str) -> Result<Option<Job>, Error> {
+        Ok(self.store.job(id).await?.filter(|job| job.id != self.id && job.feature_group.eq_ignore_ascii_case(group)))
     }
 }
 

@@ -1,15 +1,17 @@
 //! `Purge`: erases records from the shards, from the files of all nodes and from the offline tables
 //! (`docs/internals/adr/0030-erasure.md`). A purge that was interrupted is repeated from the beginning.
 
+mod rejected_messages;
+mod scheduled_views;
 mod serving_logs;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use granary_auth::{Action, Caller, Resource};
 use granary_catalog::{CatalogView, NodeEntry};
-use granary_offline_store::{Mentions, OfflineTable, RemainingFile};
+use granary_offline_store::{Mentions, OfflineTable, RemainingFile, ReplacedRows};
 use granary_placement::slot_of;
 use granary_proto::internal::erasure_client::ErasureClient;
 use granary_proto::internal::job_input::Request;
@@ -30,6 +32,7 @@ use crate::backup::{BACKUP_TIMEOUT, FormerBackups, Kept, authorize_discard};
 use crate::error::{no_shards, unfinished};
 use crate::job::RunningJob;
 use crate::operation::{Operation, work};
+use crate::runs::Runs;
 use crate::{Context, ErasedDocuments};
 
 /// The most records of one call, and the most bytes of their identifiers. They must fit into a Raft entry.
@@ -48,7 +51,7 @@ const NAMED_OBJECTS_MAX: usize = 1_000;
 const NOT_REACHED: [&str; 11] = [
     "results of queries, including Athena's in the object store",
     "the texts of queries that have values of the records, but no identifier",
-    "training sets that were written, and the labels of saved ones that came from a file, a frame or other groups",
+    "training sets that were written, and the labels in saved ones that are not found by the key of a record",
     "other feature groups, and the values of other records",
     "files and objects outside of the tables, such as the sources of loads",
     "uploads in parts over S3 that are not completed, which are deleted seven days after their last part",
@@ -78,21 +81,32 @@ struct Purge<'a> {
 }
 
 impl Context {
-    pub(crate) async fn purge(self: Arc<Self>, caller: &Caller, request: PurgeRequest) -> Result<Operation, Error> {
+    pub(crate) async fn purge(
+        self: Arc<Self>,
+        runs: &Arc<Runs>,
+        caller: &Caller,
+        request: PurgeRequest,
+    ) -> Result<Operation, Error> {
         authorize_discard(caller, request.backups)?;
         let groups = self.groups_to_purge(caller, &request.feature_group).await?;
-        self.purge_operation(request, groups)
+        self.purge_operation(Arc::clone(runs), request, groups)
     }
 
     /// Purges the groups with these ids, also if they were deleted meanwhile, and no group that has got the name since.
-    pub(crate) fn resume_purge(self: Arc<Self>, request: PurgeRequest, ids: &[u32]) -> Result<Operation, Error> {
+    pub(crate) fn resume_purge(
+        self: Arc<Self>,
+        runs: &Arc<Runs>,
+        request: PurgeRequest,
+        ids: &[u32],
+    ) -> Result<Operation, Error> {
         let catalog = Arc::clone(&self.catalog.borrow());
         let with_id = |id: &u32| catalog.groups_with_deleted().find(|group| group.id.0 == *id).cloned();
-        self.purge_operation(request, ids.iter().filter_map(with_id).collect())
+        self.purge_operation(Arc::clone(runs), request, ids.iter().filter_map(with_id).collect())
     }
 
     fn purge_operation(
         self: Arc<Self>,
+        runs: Arc<Runs>,
         request: PurgeRequest,
         groups: Vec<Arc<FeatureGroup>>,
     ) -> Result<Operation, Error> {
@@ -110,10 +124,12 @@ impl Context {
         }
         let records = request.records.clone();
         let work = work(move |job| async move {
-            job.wait_for_writing_jobs(&self.runtime).await?;
+            job.wait_for_writing_jobs(&self.runtime, &feature_group).await?;
             job.begin_change().await?;
-            let receipt =
-                self.erase(&job, (&targets, &records), backups).await.map_err(|error| unfinished("purge", error))?;
+            let receipt = self
+                .erase((&job, &runs), (&targets, &records), backups)
+                .await
+                .map_err(|error| unfinished("purge", error))?;
             Ok(Outcome::Purge(PurgeReceipt { feature_group, record_hashes, ..receipt }))
         });
         Ok(Operation { request: Request::Purge(request), groups, action: Action::PurgeRecord, details, work })
@@ -137,7 +153,7 @@ impl Context {
     /// `records` are the identifiers as the request has them.
     async fn erase(
         &self,
-        job: &RunningJob,
+        (job, runs): (&RunningJob, &Runs),
         (targets, records): (&[Target], &[String]),
         backups: bool,
     ) -> Result<PurgeReceipt, Error> {
@@ -153,20 +169,33 @@ impl Context {
         }
         for target in targets {
             self.tell_rejecting_source(job, &target.group, &target.records).await?;
-            self.erase_target(&mut purge, target).await?;
+            if target.group.schedule.is_some() {
+                self.tell_runs(job, &target.group, &target.records).await?;
+            }
+            self.erase_target(&mut purge, target, None).await?;
         }
-        let logs = Box::pin(self.erase_in_serving_logs(&mut purge, records)).await?;
+        let oldest_version = purge.receipt.oldest_version;
+        let mut derived = Box::pin(self.erase_in_serving_logs(&mut purge, records)).await?;
+        let oldest_version = if job.groups.iter().any(|it| it.serving_log.is_some()) {
+            purge.receipt.oldest_version
+        } else {
+            oldest_version
+        };
+        derived.extend(Box::pin(self.erase_rejected_messages(&mut purge, targets)).await?);
+        // A view that cannot be computed fails the purge, but only after all other traces are gone.
+        let followed = Box::pin(self.erase_in_scheduled_views(&mut purge, runs, &mut derived)).await;
+        self.record_change(&derived).await?;
+        job.step("erase from the saved training sets");
+        let erased_in_sets = self.query.erase_in_sets().await;
         let Purge { before, former, mentions, mut erasures, mut receipt, .. } = purge;
         receipt.erased_queries = self.query.erase_queries_that_name(&mentions).await?;
         let ErasedDocuments { queries, not_reached } = self.documents.erase_queries(&mentions).await?;
         receipt.erased_queries += queries;
         receipt.not_reached.extend(not_reached);
-        receipt.not_reached.extend(unreached_messages(&before, &job.groups));
-        receipt.not_reached.extend(self.erase_in_failed_runs(job, &before).await?);
-        // A view that cannot be rebuilt fails the purge, but only after all other traces are gone.
         let rebuilt = self.rebuild_views(job).await;
-        let deleted_groups = self.erase_in_all_shards(job, (&before, &logs), &mut erasures).await?;
-        let groups: BTreeMap<_, _> = targets.iter().map(|it| &it.group).chain(&logs).map(|it| (it.id.0, it)).collect();
+        let deleted_groups = self.erase_in_all_shards(job, (&before, &derived), &mut erasures).await?;
+        let groups: BTreeMap<_, _> =
+            targets.iter().map(|it| &it.group).chain(&derived).map(|it| (it.id.0, it)).collect();
         let purged_groups = groups.keys().copied().collect();
         let request = RemoveTracesRequest { erasures: erasures.into_values().collect(), purged_groups, deleted_groups };
         self.remove_traces(job, &before, request).await?;
@@ -180,14 +209,21 @@ impl Context {
                 }
             }
         }
-        rebuilt?;
+        followed.and(rebuilt)?;
+        (receipt.lost_pins, receipt.oldest_version) = (erased_in_sets?, oldest_version);
         if backups {
             self.discard_backups(job, &former).await?;
         }
         Ok(self.complete_receipt(receipt, &before, self.kept_in_backup(&former, backups)))
     }
 
-    async fn erase_target(&self, purge: &mut Purge<'_>, Target { group, records }: &Target) -> Result<(), Error> {
+    /// `replaced` are further rows of a scheduled view, of which the saved training sets have been told.
+    async fn erase_target(
+        &self,
+        purge: &mut Purge<'_>,
+        Target { group, records }: &Target,
+        replaced: Option<ReplacedRows>,
+    ) -> Result<(), Error> {
         let (job, mut stamped) = (purge.job, Vec::new());
         job.counted_step("erase from the online store", records.len(), "records");
         for (shard, records) in by_shard(&purge.before, records)? {
@@ -207,9 +243,11 @@ impl Context {
         self.query.forget_served(group).await;
         self.query.wait_until_trimmed(group.id).await?;
         self.wait_for_backup(BACKUP_TIMEOUT).await?;
-        self.erase_in_table(group, &stamped, &purge.mentions, &mut purge.receipt).await?;
+        if replaced.is_none() && !records.is_empty() && group.offline.is_some() {
+            self.query.note_erasure(group, records).await?;
+        }
+        self.erase_in_table(group, (&stamped, replaced), &purge.mentions, &mut purge.receipt).await?;
         self.erase_in_statistics(group, records).await?;
-        self.query.delete_labels_of_lost_sets(group).await?;
         Ok(job.store.erase_records(group, Some(&purge.mentions)).await?)
     }
 
@@ -221,24 +259,6 @@ impl Context {
         receipt.not_reached.extend(NOT_REACHED.map(str::to_owned));
         let nodes = before.nodes().iter().map(|node| node.id.0).collect();
         PurgeReceipt { nodes, completed_at_ms: self.runtime.now_millis(), in_backup_until_ms: kept.until_ms, ..receipt }
-    }
-
-    /// The error of a run may quote any value of its inputs. Returns a line for each scheduled view of the purged groups.
-    async fn erase_in_failed_runs(&self, job: &RunningJob, catalog: &CatalogView) -> Result<BTreeSet<String>, Error> {
-        let reads =
-            |view: &&Arc<FeatureGroup>| view.schedule.is_some() && job.groups.iter().any(|it| view.reads(it.id, None));
-        let (views, mut lines): (BTreeMap<_, _>, _) =
-            (catalog.groups_with_deleted().filter(reads).map(|it| (&it.name, it)).collect(), BTreeSet::new());
-        if !views.is_empty() {
-            job.store.erase_errors_of_runs(&views.keys().map(|name| name.as_str()).collect::<Vec<_>>()).await?;
-        }
-        for (name, view) in views {
-            lines.insert(match job.caller.may(Action::DescribeFeatureGroup, Resource::Group(view))? {
-                true => format!("the past runs of the scheduled view {name:?}, which can be purged by its own keys"),
-                false => "the past runs of scheduled views that the caller may not describe".to_owned(),
-            });
-        }
-        Ok(lines)
     }
 
     /// Tries every view, so that only those that the error names keep the records.
@@ -258,16 +278,16 @@ impl Context {
         Err(ApiError::new(error.kind, format!("the feature views {failed:?} {advice}: {error}")).into())
     }
 
-    /// With views or serving logs, any shard may have had the records' values, so all shards get an erasure.
+    /// With views or other `derived` groups, any shard may have had the records' values, so all shards get an erasure.
     /// Returns the deleted views, whose traces must be removed too.
     async fn erase_in_all_shards(
         &self,
         job: &RunningJob,
-        (catalog, logs): (&CatalogView, &[Arc<FeatureGroup>]),
+        (catalog, derived): (&CatalogView, &[Arc<FeatureGroup>]),
         erasures: &mut BTreeMap<ShardId, ErasurePoint>,
     ) -> Result<Vec<u32>, Error> {
         let (live, deleted) = self.views_of(&job.groups);
-        let Some(any) = live.first().or(deleted.first()).or(logs.first()) else { return Ok(Vec::new()) };
+        let Some(any) = live.first().or(deleted.first()).or(derived.first()) else { return Ok(Vec::new()) };
         for shard in catalog.shards() {
             erasures.insert(shard.id, self.erase_in_shard(shard.id, any, &[]).await?);
         }
@@ -277,13 +297,13 @@ impl Context {
     async fn erase_in_table(
         &self,
         group: &FeatureGroup,
-        records: &[(String, WriteStamp)],
+        (records, replaced): (&[(String, WriteStamp)], Option<ReplacedRows>),
         mentions: &Arc<Mentions>,
         receipt: &mut PurgeReceipt,
     ) -> Result<(), Error> {
         let erased = async {
             let Some(mut table) = self.table_to_purge(group).await? else { return Ok(None) };
-            Ok::<_, Error>(Some((table.erase(records).await?, table.url().clone())))
+            Ok::<_, Error>(Some((table.erase_with(records, replaced).await?, table.url().clone())))
         };
         let erased = erased.await.map_err(ApiError::from).map_err(|error| match group.status {
             FeatureGroupStatus::Created => error,
@@ -300,7 +320,6 @@ impl Context {
         receipt.rewritten_files += summary.rewritten_files;
         receipt.deleted_files += summary.deleted_files;
         receipt.oldest_version = summary.version;
-        receipt.lost_pins.extend(summary.lost_pins);
         receipt.not_reached.extend(summary.remaining_files.into_iter().map(|(path, why)| {
             let why = match why {
                 RemainingFile::HasRows => "that is no part of the table, and has rows of a record",
@@ -424,20 +443,6 @@ impl Context {
         }
         Ok(())
     }
-}
-
-/// A line for each source that writes to one of the `purged` groups, or has written there. A rejected message has no known record.
-fn unreached_messages(catalog: &CatalogView, purged: &[Arc<FeatureGroup>]) -> Vec<String> {
-    let of_group = |group: &Arc<FeatureGroup>| {
-        let rejected =
-            group.rejected_messages.as_ref().filter(|it| purged.iter().any(|group| group.id == it.target.group))?;
-        Some(format!(
-            "the topic of the source {:?}, and its rejected messages in {:?}, which can be purged by their ids",
-            rejected.source, group.name
-        ))
-    };
-    let lines: BTreeSet<_> = catalog.groups_with_deleted().filter_map(of_group).collect();
-    lines.into_iter().collect()
 }
 
 fn check_not_dropping(groups: &[Arc<FeatureGroup>]) -> Result<(), ApiError> {

@@ -91,6 +91,13 @@ impl Context {
         self.add_purge(job, target, message_ids.iter().map(|it| source.hash_of_rejected(it)).collect()).await
     }
 
+    /// Keeps the runs of a scheduled view that are made again from bringing some of its keys back.
+    pub(crate) async fn tell_runs(&self, job: &RunningJob, view: &FeatureGroup, keys: &[String]) -> Result<(), Error> {
+        let hashes = keys.iter().map(|key| xxh3_64(key.as_bytes())).collect();
+        let list = PurgedRecords { purged_at_ms: self.runtime.now_millis(), hashes, ..PurgedRecords::default() };
+        self.delete_lists(&self.store_list(job, &name_of_lists(view), list).await?).await
+    }
+
     /// Stores a list, and then records its purge in the catalog.
     async fn add_purge(&self, job: &RunningJob, group: &FeatureGroup, hashes: Vec<u64>) -> Result<(), Error> {
         let (router, mut attempt) = (self.router.for_caller(job.caller.clone()), 0);
@@ -150,7 +157,7 @@ impl Context {
     }
 
     pub(crate) async fn purge_times(&self, group: &FeatureGroup) -> Result<PurgeTimes, Error> {
-        let lists = self.read_lists(&self.lists_of(&group.name).await?).await?;
+        let lists = self.read_lists(&self.lists_of(&name_of_lists(group)).await?).await?;
         let times = lists.iter().flat_map(|list| list.hashes.iter().map(|hash| (*hash, list.purged_at_ms)));
         Ok(PurgeTimes(times.collect()))
     }
@@ -170,11 +177,16 @@ impl Context {
     }
 
     /// Deletes the lists of a name, if the last group of that name is being dropped.
-    pub(crate) async fn forget_purged_records(&self, group: &str) -> Result<(), Error> {
-        if self.router.for_caller(Caller::trusted()).current_catalog().await?.last_purge_ms(group) > 0 {
-            return Ok(());
-        }
-        self.delete_lists(&self.lists_of(group).await?).await
+    pub(crate) async fn forget_purged_records(&self, group: &FeatureGroup) -> Result<(), Error> {
+        let (catalog, name) =
+            (self.router.for_caller(Caller::trusted()).current_catalog().await?, name_of_lists(group));
+        let needs_lists =
+            |other: &FeatureGroup| !catalog.is_dropped(other.id) && name_of_lists(other).eq_ignore_ascii_case(&name);
+        let is_needed = match group.schedule {
+            Some(_) => catalog.groups_with_deleted().any(|other| needs_lists(other)),
+            None => catalog.last_purge_ms(&name) > 0,
+        };
+        if is_needed { Ok(()) } else { self.delete_lists(&self.lists_of(&name).await?).await }
     }
 
     /// The oldest first.
@@ -194,6 +206,11 @@ impl Context {
         }
         Ok(())
     }
+}
+
+/// The catalog does not know the lists of a scheduled view, so the sources of a later group with its name must not find them.
+fn name_of_lists(group: &FeatureGroup) -> String {
+    if group.schedule.is_some() { format!("{}@", group.name) } else { group.name.clone() }
 }
 
 /// The message, and then its XXH3 in little-endian. One wrong bit in a hash would bring a purged record back.

@@ -156,6 +156,7 @@ impl Runner {
                 let job = ended(state, result, decision.as_ref());
                 if matches!(job.kind(), JobKind::Load | JobKind::Revert) {
                     runner.history_changed.notify_one();
+                    own.groups.iter().for_each(|group| runner.runs.wake_readers(group.id));
                 }
                 finish_audit(audit, &job);
                 count_loaded_rows(&own, &job);

@@ -1,10 +1,10 @@
 //! The runs of scheduled views (`docs/internals/adr/0047-scheduled-views.md`).
 //!
-//! * `status` finds out which runs are due, by the time of `clock`.
+//! * `status` finds out which runs are due, by the time of `clock`, and whether an input has changed.
 //! * `compute` runs the query of a run, and checks its result.
 //! * `commit` adds some results to the table together with the run log, so that each run takes effect once.
 //! * `publish` copies the newest rows from the table to the online store, which can be repeated.
-//! * `operations` has the two kinds of jobs that take these steps.
+//! * `operations` has the two kinds of jobs that take these steps, and the part of a purge that does.
 
 mod clock;
 mod commit;
@@ -61,12 +61,12 @@ impl Runs {
         [view].into_iter().chain(inputs).cloned().collect()
     }
 
-    /// Makes the scheduler look at the views that may have waited for a run of `view`.
-    pub(crate) fn wake_readers(&self, view: FeatureGroupId) {
+    /// Makes the scheduler look at the views that read a group or a view whose table has changed.
+    pub(crate) fn wake_readers(&self, input: FeatureGroupId) {
         let catalog = Arc::clone(&self.context.catalog.borrow());
         catalog
             .groups_with_versions()
-            .filter(|it| it.reads(view, None))
+            .filter(|it| it.reads(input, None))
             .for_each(|it| self.signals(it.id).changed.notify_one());
     }
 }

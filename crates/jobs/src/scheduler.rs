@@ -1,4 +1,4 @@
-//! Starts a job whenever a version of a scheduled view has runs that are due.
+//! Starts a job whenever a version of a scheduled view has runs that are due or stale.
 //!
 //! Every query service does this for every view, and none has to be elected: a view's table says what is left to do, and
 //! only one commit of a run succeeds. A view waits for the runs of the views that it reads, which gives them their order.
@@ -81,6 +81,8 @@ async fn schedule_view(runner: &Arc<Runner>, view: Arc<FeatureGroup>, permits: A
         polls: Backoff::new(Duration::from_millis(200), POLL_PAUSE_MAX),
         retries: Backoff::new(Duration::from_secs(1), RETRY_PAUSE_MAX),
         retry_at: runtime.instant(),
+        failed_end: None,
+        is_awaited: false,
     };
     tokio::select! {
         () = measure_until_deleted => {}
@@ -102,8 +104,12 @@ struct ViewScheduler<'a> {
     failing: IntGauge,
     polls: Backoff,
     retries: Backoff,
-    /// No job is started before this time.
+    /// No failed work is repeated before this time.
     retry_at: Instant,
+    /// The next end when the last job began, if its run was due. A stale run that fails must not delay the runs that are due.
+    failed_end: Option<i64>,
+    /// Whether a caller waits for the view, which then also follows late writes.
+    is_awaited: bool,
 }
 
 impl ViewScheduler<'_> {
@@ -117,7 +123,7 @@ impl ViewScheduler<'_> {
             tokio::select! {
                 () = runtime.sleep(pause) => {}
                 () = signals.changed.notified() => {}
-                () = signals.awaited.notified() => self.retry_at = runtime.instant(),
+                () = signals.awaited.notified() => (self.retry_at, self.is_awaited) = (runtime.instant(), true),
             }
         }
     }
@@ -128,15 +134,16 @@ impl ViewScheduler<'_> {
             (&self.runner.context.runtime, self.runner.store()?, self.runner.runs.status(self.view).await?);
         let created_at = (self.view.created_at_ms / 1_000).cast_signed();
         self.due_at.store(status.schedule.due_at(status.unserved()).max(created_at), Ordering::Relaxed);
-        let failed = if status.has_work() { store.failed_run(self.view).await? } else { None };
+        let has_work = std::mem::take(&mut self.is_awaited) && status.has_changes() || status.has_work();
+        let failed = if has_work { store.failed_run(self.view).await? } else { None };
         self.failing.set(failed.is_some().into());
-        if !status.has_work() {
+        if !has_work {
             let wait_ms = u64::try_from(status.schedule.due_at(status.next) * 1_000 - status.now_ms.cast_signed());
             let Ok(wait_ms) = wait_ms else { return Ok(self.polls.next_pause(runtime)) };
             self.polls.reset();
             return Ok(IDLE_PAUSE_MAX.min(Duration::from_millis(wait_ms + runtime.random_id() as u64 % JITTER_MS)));
         }
-        if runtime.instant() < self.retry_at {
+        if runtime.instant() < self.retry_at && (!status.is_due() || self.failed_end == Some(status.next)) {
             return Ok(POLL_PAUSE_MAX.min(self.retry_at - runtime.instant()));
         }
         if let Some(id) = failed
@@ -146,6 +153,7 @@ impl ViewScheduler<'_> {
         {
             return Ok(IDLE_PAUSE_MAX);
         }
+        self.failed_end = status.is_due().then_some(status.next);
         let permit = self.permits.acquire().await.expect("the semaphore is never closed");
         if !store.run_jobs(self.view).await?.is_empty() || !self.run_job(permit).await? {
             return Ok(self.polls.next_pause(runtime));

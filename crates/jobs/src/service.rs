@@ -60,6 +60,7 @@ impl JobService {
             .maintain_views(Arc::clone(&runner.history_changed), runner.metrics.view_repairs.clone());
         runner.context.query.runtime().spawn_until_shutdown("view repairs", repairs);
         runner.context.query.runtime().spawn_until_shutdown("scheduler", schedule_views(Arc::clone(&runner)));
+        runner.context.query.runtime().spawn_until_shutdown("saved sets", runner.context.query.migrate_sets());
         runner.context.query.runtime().spawn_until_shutdown("skew", runner.context.query.monitor_skew());
         let usage = runner.context.query.keep_storing_usage(Arc::clone(runner.context.access.meters()));
         runner.context.query.runtime().spawn_until_shutdown("usage", usage);
@@ -135,7 +136,7 @@ impl Jobs for JobService {
 
     async fn purge(&self, request: Request<PurgeRequest>) -> Result<Response<Job>, Status> {
         self.call(request, |runner, caller, request| async move {
-            let operation = Arc::clone(&runner.context).purge(&caller, request).await?;
+            let operation = Arc::clone(&runner.context).purge(&runner.runs, &caller, request).await?;
             start(runner, caller, operation).await
         })
         .await

@@ -160,7 +160,7 @@ async fn prepare(
         Request::Load(options) => context.resume_load(&caller, options, decision.cloned()).await?,
         Request::Purge(request) => {
             authorize_discard(&caller, request.backups)?;
-            context.resume_purge(request, ids)?
+            context.resume_purge(&runner.runs, request, ids)?
         }
         Request::Drop(request) => {
             authorize_discard(&caller, request.backups)?;

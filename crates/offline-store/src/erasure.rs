@@ -8,14 +8,16 @@
 
 mod file_names;
 mod references;
+mod replaced_rows;
 
 use std::collections::{HashMap, HashSet};
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
 use arrow::array::{Array, AsArray, BooleanArray, RecordBatch};
-use arrow::compute::{cast, filter_record_batch, not};
-use arrow::datatypes::{DataType, Float64Type, Int64Type};
+use arrow::compute::{cast, filter_record_batch, not, or};
+use arrow::datatypes::{DataType, Float64Type, Int64Type, TimestampMicrosecondType};
 use deltalake_core::DeltaTable;
 use deltalake_core::kernel::{Action, Transaction};
 use deltalake_core::protocol::DeltaOperation;
@@ -31,13 +33,15 @@ use crate::layout::is_granary_file_path;
 use crate::parquet_file::is_written_for;
 use crate::parquet_reader::{open_committed, read_columns};
 use crate::replaced_files::ReplacedImports;
-use crate::schema::{SEQUENCE, WRITE_STAMP, feature_type};
+use crate::schema::{EVENT_TIME, SEQUENCE, WRITE_STAMP, feature_type};
 use crate::table::log::list_log;
 use crate::table::transactions::ERASURE_TRANSACTION;
 use crate::table_file::TableFile;
 use crate::warehouse::durable_local::{remove_empty_directories, remove_staged_files};
 use crate::{AsOf, Error, Mentions, OfflineTable};
 pub use file_names::RemainingFile;
+pub use references::RowTest;
+pub use replaced_rows::ReplacedRows;
 
 /// The application transaction whose version is the time of the last erasure, in microseconds.
 const TIME_TRANSACTION: &str = "granary.erasedAt";
@@ -55,8 +59,6 @@ pub struct ErasureSummary {
     pub deleted_files: u64,
     /// The oldest version that the table has now.
     pub version: u64,
-    /// The names of the pins of earlier versions.
-    pub lost_pins: Vec<String>,
     /// The external files that stay, and may have a record. The paths are below the table.
     pub remaining_files: Vec<(String, RemainingFile)>,
 }
@@ -66,11 +68,15 @@ pub struct ErasureSummary {
 struct ErasedRecords {
     group: Arc<FeatureGroup>,
     stamps: HashMap<Vec<u8>, WriteStamp>,
+    /// Rows of other records that are erased too.
+    replaced: Option<ReplacedRows>,
 }
 
 /// What a search has found in a file.
 struct Matches {
     rows: u64,
+    /// The event times of these rows.
+    times_us: Option<Range<i64>>,
     /// Whether Granary wrote the file for this table.
     is_own: bool,
 }
@@ -85,10 +91,22 @@ impl OfflineTable {
         &'a mut self,
         records: &'a [(String, WriteStamp)],
     ) -> BoxFuture<'a, Result<ErasureSummary, Error>> {
+        self.erase_with(records, None)
+    }
+
+    /// As [`Self::erase`], and also erases some `replaced` rows of a scheduled view.
+    ///
+    /// # Errors
+    /// The same.
+    pub fn erase_with<'a>(
+        &'a mut self,
+        records: &'a [(String, WriteStamp)],
+        replaced: Option<ReplacedRows>,
+    ) -> BoxFuture<'a, Result<ErasureSummary, Error>> {
         Box::pin(async move {
             let mentions = Mentions::of(records.iter().map(|(record, _)| record.as_str()));
             let (records, mut summary) =
-                (Arc::new(ErasedRecords::new(&self.group, records)), ErasureSummary::default());
+                (Arc::new(ErasedRecords::new(&self.group, records, replaced)), ErasureSummary::default());
             let began = UNIX_EPOCH + Duration::from_nanos(self.warehouse.runtime().now_nanos());
             // The compactor does this too, but later, and not for a deleted group.
             self.remove_deleted_imports().await?;
@@ -114,12 +132,6 @@ impl OfflineTable {
                     Ok(remove_empty_directories(&directory, &|name| mentions.are_in(name), false)?)
                 })
                 .await?;
-            }
-            for (name, versions) in self.pins().await? {
-                if versions.iter().any(|version| *version < summary.version) {
-                    self.unpin(&name).await?;
-                    summary.lost_pins.push(name);
-                }
             }
             Ok(summary)
         })
@@ -189,6 +201,11 @@ impl OfflineTable {
             files.retain(|file| !clean.contains(&key(file)));
             let searches: Vec<_> = files.iter().map(|file| searched.search(&file.location, records)).collect();
             let found: Vec<_> = stream::iter(searches).buffered(FILES_IN_FLIGHT).try_collect().await?;
+            if let Some(times) = found.iter().flatten().filter_map(|it| it.times_us.clone()).reduce(hull) {
+                // First, because no repetition could tell the times of the rows that are gone.
+                let after = self.load_documents().await?;
+                self.change_load_history(|history| history.add_erasure(&times, after)).await?;
+            }
             let mut is_clean = true;
             for (file, matches) in files.into_iter().zip(found) {
                 let rows = matches.ok_or_else(|| Error::FileMissing { path: file.path.clone() })?.rows;
@@ -233,7 +250,9 @@ impl OfflineTable {
         let found: Vec<_> = stream::iter(searches).buffered(FILES_IN_FLIGHT).collect().await;
         for (file, matches) in files.into_iter().zip(found) {
             match matches {
-                Ok(None | Some(Matches { rows: 0, .. })) => {}
+                Ok(None) => {}
+                // A repetition no longer knows the replaced rows that have left the table, so no file of a view stays.
+                Ok(Some(Matches { rows: 0, is_own, .. })) if !is_own || records.replaced.is_none() => {}
                 // At another path the file is somebody's copy.
                 Ok(Some(Matches { is_own: true, .. })) if is_granary_file_path(&self.group, file.location.as_ref()) => {
                     deletable.push(file.location)
@@ -259,12 +278,14 @@ impl OfflineTable {
                 Ok(_) => Err(Error::TableMismatch { group: self.group.id, reason }),
             };
         };
-        let mut matches = Matches { rows: 0, is_own: is_written_for(&self.group, footer.metadata()) };
-        let wanted = [identifier, SEQUENCE, WRITE_STAMP];
+        let mut matches = Matches { rows: 0, times_us: None, is_own: is_written_for(&self.group, footer.metadata()) };
+        let wanted = [identifier, EVENT_TIME, SEQUENCE, WRITE_STAMP];
         let mut batches = read_columns(&store, &meta, footer, |name| wanted.contains(&name))?;
         while let Some(batch) = batches.try_next().await? {
             let records = Arc::clone(records);
-            matches.rows += run_blocking(move || Ok(records.mask(&batch)?.true_count() as u64)).await?;
+            let erased = run_blocking(move || Ok(filter_record_batch(&batch, &records.mask(&batch)?)?)).await?;
+            matches.rows += erased.num_rows() as u64;
+            matches.times_us = matches.times_us.into_iter().chain(event_times(&erased)).reduce(hull);
         }
         Ok(Some(matches))
     }
@@ -294,13 +315,27 @@ impl OfflineTable {
     }
 }
 
+/// The period of some rows. A row of another program may be at any time.
+fn event_times(rows: &RecordBatch) -> Option<Range<i64>> {
+    let times = rows.column_by_name(EVENT_TIME).and_then(|it| it.as_primitive_opt::<TimestampMicrosecondType>());
+    let of_row = |row| match times.filter(|times| times.is_valid(row)) {
+        Some(times) => times.value(row)..times.value(row) + 1,
+        None => i64::MIN..i64::MAX,
+    };
+    (0..rows.num_rows()).map(of_row).reduce(hull)
+}
+
+fn hull(one: Range<i64>, other: Range<i64>) -> Range<i64> {
+    one.start.min(other.start)..one.end.max(other.end)
+}
+
 /// The same bytes for -0 and 0, which are one record.
 fn bytes_of(identifier: f64) -> [u8; 8] {
     (identifier + 0.0).to_le_bytes()
 }
 
 impl ErasedRecords {
-    fn new(group: &Arc<FeatureGroup>, records: &[(String, WriteStamp)]) -> Self {
+    fn new(group: &Arc<FeatureGroup>, records: &[(String, WriteStamp)], replaced: Option<ReplacedRows>) -> Self {
         let mut stamps: HashMap<Vec<u8>, WriteStamp> = HashMap::new();
         for (text, stamp) in records {
             let key = match group.record_identifier_feature().kind {
@@ -312,7 +347,7 @@ impl ErasedRecords {
             let latest = stamps.entry(key).or_default();
             *latest = *stamp.max(latest);
         }
-        Self { group: Arc::clone(group), stamps }
+        Self { group: Arc::clone(group), stamps, replaced }
     }
 
     /// Which rows are erased.
@@ -338,6 +373,10 @@ impl ErasedRecords {
             _ => false,
         };
         let erased = erased_at.iter().enumerate().map(|(row, stamp)| stamp.is_some_and(|stamp| !is_later(row, *stamp)));
-        Ok(erased.collect::<Vec<_>>().into())
+        let erased = BooleanArray::from(erased.collect::<Vec<_>>());
+        match &self.replaced {
+            Some(replaced) => Ok(or(&erased, &replaced.mask(&identifiers, batch)?)?),
+            None => Ok(erased),
+        }
     }
 }

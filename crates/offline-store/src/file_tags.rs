@@ -25,6 +25,8 @@ use crate::schema::{WRITE_STAMP, WRITE_TIME, timestamp};
 const IMPORTED_AT: &str = "granary.importedAt";
 /// The latest write stamp of a file's rows, including the import stamp.
 const LATEST_WRITE_STAMP: &str = "granary.latestWriteStamp";
+/// The table version whose commit has added the file.
+const ADDED_IN: &str = "granary.addedIn";
 /// The latest import stamp among the files that another program rewrote into this one.
 const LATEST_IMPORT: &str = "granary.latestImport";
 /// The time to live of the group when an external file became part of the table, in seconds; 0 for none.
@@ -45,6 +47,7 @@ const LAST_REVERTED_STAMP: &str = "granary.lastRevertedStamp";
 pub(crate) struct FileTags {
     pub(crate) imported_at: Option<WriteStamp>,
     pub(crate) latest_stamp: Option<WriteStamp>,
+    pub(crate) added_in: Option<u64>,
     /// Only for files that another program committed: the write stamp of their rows that have none.
     pub(crate) latest_import: Option<WriteStamp>,
     /// For external files: the time to live of their rows, where 0 is none.
@@ -73,6 +76,7 @@ impl FileTags {
         let has_restores = self.markers.and_then(|markers| markers.has_restores.then_some(1));
         let has_unordered = self.markers.and_then(|markers| markers.has_unordered.then_some(1));
         let numbers = [
+            (ADDED_IN, self.added_in),
             (TTL_SECONDS, self.ttl_seconds),
             (HAS_EXPIRIES, has_expiries),
             (HAS_RESTORES, has_restores),
@@ -100,6 +104,7 @@ impl FileTags {
             imported_at: number(IMPORTED_AT).map(WriteStamp),
             latest_stamp: number(LATEST_WRITE_STAMP).map(WriteStamp),
             latest_import: number(LATEST_IMPORT).map(WriteStamp),
+            added_in: number(ADDED_IN),
             ttl_seconds: number(TTL_SECONDS),
             content_crc32: checksum(CONTENT_CRC32),
             e_tag_crc32: checksum(E_TAG_CRC32),

@@ -477,6 +477,7 @@ impl ExternalFile {
         let tags = FileTags {
             imported_at: Some(imported_at),
             latest_stamp,
+            added_in: None,
             latest_import: None,
             ttl_seconds: ttl_seconds.or(Some(0)),
             content_crc32: Some(self.content_crc32),

@@ -34,6 +34,7 @@ mod dropped_columns;
 mod erasure;
 mod error;
 mod event_time_bounds;
+mod feed;
 mod file_check;
 mod file_tags;
 mod file_writer;
@@ -69,8 +70,9 @@ mod verification;
 mod warehouse;
 mod witness;
 
-pub use erasure::{ErasureSummary, RemainingFile};
+pub use erasure::{ErasureSummary, RemainingFile, ReplacedRows, RowTest};
 pub use error::Error;
+pub use feed::{Changes, FeedPosition, LoadPosition};
 pub use iceberg::is_proposed_metadata;
 pub use import::{
     ImportReport, ImportSummary, ImportedContent, ImportedFile, OutsideFile, RejectedFiles, is_data_file,

@@ -177,6 +177,16 @@ impl OfflineTable {
         }))
     }
 
+    /// Clears [`RunLog::erased_from_us`], if it still has this value.
+    ///
+    /// # Errors
+    /// Those of [`Self::advance_load`].
+    pub fn mark_runs_erased(&mut self, from_us: i64) -> BoxFuture<'_, Result<(), Error>> {
+        Box::pin(
+            self.change_load_history(move |history| history.runs.erased_from_us.take_if(|it| *it == from_us).is_some()),
+        )
+    }
+
     /// Sets [`PastLoad::is_reverted`], unless the load is complete.
     ///
     /// # Errors
@@ -190,7 +200,10 @@ impl OfflineTable {
     }
 
     /// Commits until `change` returns false, because it finds nothing to change.
-    async fn change_load_history(&mut self, change: impl Fn(&mut LoadHistory) -> bool + Send) -> Result<(), Error> {
+    pub(crate) async fn change_load_history(
+        &mut self,
+        change: impl Fn(&mut LoadHistory) -> bool + Send,
+    ) -> Result<(), Error> {
         let attempts = self.warehouse.settings().commit_attempts_max;
         self.refresh().await?;
         for _ in 0..attempts {
@@ -339,6 +352,7 @@ impl Load {
                     fingerprint,
                     last_erasure: self.last_erasure,
                     call,
+                    document: history.next_document(),
                 });
                 self.table.commit_with_history(history, &actions).await?;
             }

@@ -30,6 +30,7 @@ use object_store::path::Path;
 use parking_lot::Mutex;
 use url::Url;
 
+use crate::feed::tag_new_files;
 use crate::file_tags::FileTags;
 use crate::markers::Markers;
 use crate::parquet_file::WrittenFile;
@@ -387,6 +388,7 @@ impl OfflineTable {
             self.check_knows_drops()?;
         }
         self.warehouse.store_current_catalog().await?;
+        tag_new_files(&mut actions, self.version() + 1);
         let accepts_loss = matches!(&operation, DeltaOperation::SetTableProperties { properties } if properties.contains_key(checksum::LOSS_PROPERTY));
         actions.extend(self.other_writer_actions(&actions).await?);
         actions.extend(self.update_actions().await?);

@@ -84,7 +84,7 @@ impl OfflineTable {
                 Ancestry::Proven => {}
                 Ancestry::Replaced => return Err(Error::VersionReplaced { version }),
                 // Without a pin, a backup may have brought the version back.
-                Ancestry::Expired if self.pins().await?.values().any(|pinned| pinned.contains(&version)) => {}
+                Ancestry::Expired if self.pinned_versions().await?.contains(&version) => {}
                 Ancestry::Expired => return Err(self.missing_version(as_of, Some(version)).await?),
             }
             match table.find_lost_file(self).await? {

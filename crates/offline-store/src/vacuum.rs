@@ -98,29 +98,18 @@ impl OfflineTable {
     ///
     /// # Errors
     /// [`Error::ObjectStore`], and the errors of [`Self::publish_iceberg`].
-    pub fn vacuum(&mut self, mut plan: VacuumPlan) -> BoxFuture<'_, Result<(), Error>> {
+    pub fn vacuum(&mut self, plan: VacuumPlan) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             // The newest Iceberg document must not name the files.
             self.publish_iceberg().await?;
-            let mut announcements = Vec::new();
-            if !plan.files.is_empty() {
-                announcements = self.announce_vacuum(&plan.files).await?;
-                // A version may have been pinned since the plan was made.
-                self.refresh().await?;
-                let pinned = self.pinned_files().await?;
-                plan.files.retain(|file| !pinned.contains(&file.location));
-            }
-            self.delete_all(plan.files.into_iter().map(|file| file.location).chain(plan.obsolete_notes).collect())
-                .await?;
-            self.delete_all(announcements).await
+            self.delete_all(plan.files.into_iter().map(|file| file.location).chain(plan.obsolete_notes).collect()).await
         })
     }
 
     /// The files of all pinned versions that can still be read.
     async fn pinned_files(&self) -> Result<HashSet<Path>, Error> {
-        let versions: HashSet<u64> = self.pins().await?.into_values().flatten().collect();
         let mut files = HashSet::new();
-        for version in versions {
+        for version in self.pinned_versions().await? {
             match self.as_of(AsOf::Version(version)).await {
                 Ok(table) => files.extend(table.files()?.into_iter().map(|file| file.location)),
                 Err(error) if error.kind() == ErrorKind::NotFound => {}

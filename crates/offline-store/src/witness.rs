@@ -21,7 +21,7 @@ use crate::{Error, OfflineTable, Warehouse};
 
 /// The application transaction whose version is the time of the last change, in microseconds since the Unix epoch.
 const TRANSACTION: &str = "granary.changedAt";
-/// The same for the changes that are not only of a property.
+/// The same for the changes of rows that the load history does not describe.
 const ROWS_TRANSACTION: &str = "granary.log.rowsChangedAt";
 /// The application transaction that is 1 if another program has made a commit since that time.
 const UNWITNESSED: &str = "granary.log.unwitnessed";
@@ -42,11 +42,13 @@ impl OfflineTable {
     ) -> Result<(), Error> {
         let previous = self.changed_at_us().await?.max(self.warehouse.recorded_witness(self.group.id).changed_at_us);
         let changed_at_us = self.warehouse.runtime().now_micros().max(previous + 1);
-        // The progress of a load must not make the views of the table start over.
-        let is_progress = matches!(&actions[..], [Action::Txn(it)] if it.app_id == crate::load::history::TRANSACTION)
-            && !self.has_unwitnessed_commit().await?;
+        let is_load = matches!(
+            &actions[..],
+            [files @ .., Action::Txn(it)]
+                if it.app_id == crate::load::history::TRANSACTION && files.iter().all(|it| matches!(it, Action::Add(_)))
+        ) && !self.has_unwitnessed_commit().await?;
         actions.push(Action::Txn(Transaction::new(TRANSACTION, changed_at_us)));
-        if !is_progress && !matches!(operation, DeltaOperation::SetTableProperties { .. }) {
+        if !is_load && !matches!(operation, DeltaOperation::SetTableProperties { .. }) {
             actions.push(Action::Txn(Transaction::new(ROWS_TRANSACTION, changed_at_us)));
         }
         self.try_commit(actions, operation).await?;
@@ -126,7 +128,10 @@ impl OfflineTable {
         Box::pin(async move {
             let changed_at_us = self.transaction_version(ROWS_TRANSACTION).await?.unwrap_or(0);
             let reloaded_us = self.reloaded_history()?.map_or(0, |reloaded| reloaded.last_write_us);
-            Ok(changed_at_us.wrapping_add(reloaded_us).cast_unsigned() ^ self.loss_accepted_at_ms()?.unwrap_or(0))
+            let others =
+                changed_at_us.wrapping_add(reloaded_us).cast_unsigned() ^ self.loss_accepted_at_ms()?.unwrap_or(0);
+            // The factor keeps any other change from looking like a few loads.
+            Ok(others.wrapping_mul(0x9E37_79B9_7F4A_7C15).wrapping_add_signed(self.load_documents().await?))
         })
     }
 

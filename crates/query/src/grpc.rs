@@ -77,9 +77,7 @@ impl Query for GuardedQueryService {
         request: Request<TrainingSetName>,
     ) -> Result<Response<ResponseStream>, Status> {
         let (metadata, QueryService { inner, caller }, request) = self.open(request)?;
-        let query = move |inner: Arc<Inner>, caller, cancellation, response| {
-            inner.rebuild(caller, request.name, cancellation, response)
-        };
+        let query = move |inner: Arc<Inner>, caller, _, response| inner.rebuild(caller, request.name, response);
         inner.start(Method::Query("rebuild_training_set"), &metadata, caller, query).map(Response::new)
     }
 

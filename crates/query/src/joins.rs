@@ -58,6 +58,7 @@ mod history;
 mod key_conversion;
 mod key_index;
 mod key_ranges;
+pub(crate) mod labels;
 mod lookups;
 mod operator;
 #[cfg(test)]
@@ -90,7 +91,7 @@ pub(crate) use result_columns::ResultColumns;
 pub(crate) use samples::Samples;
 pub(crate) use spine::{JOINED_BATCH_ROWS, batch_bytes, column_indexes, plain_type};
 pub(crate) use table_function::JoinFunction;
-pub(crate) use view_source::{SeenFiles, ViewTable};
+pub(crate) use view_source::{SeenFiles, ViewTable, visit_events_of};
 
 /// The name of the history in error messages.
 const HISTORY: &str = "the feature group's history";

@@ -64,6 +64,7 @@ pub use service::{
 };
 pub use settings::{STACK_BYTES, Settings};
 pub use skew::StoredSkew;
+pub use sql::obsolete_rows::ObsoleteRows;
 pub use sql::scheduled_query::QueryChecker;
-pub use sql::scheduled_runs::{ReadRuns, RunQueries};
+pub use sql::scheduled_runs::{InputChanges, ReadRuns, RunQueries};
 pub use tables::information_schema::ListedTable;

@@ -4,7 +4,7 @@
 //! when the [`Spool`] is dropped, and counts as a temporary file of queries, whose total size is limited.
 
 use std::fmt;
-use std::io::{BufReader, BufWriter, Read, Write};
+use std::io::{BufReader, BufWriter, Write};
 use std::os::unix::fs::FileExt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ use granary_proto::MESSAGE_LEN_MAX;
 use granary_proto::convert::error_of_status;
 use granary_types::{ApiError, ErrorKind};
 use object_store::path::Path;
-use object_store::{ObjectStore, ObjectStoreExt, WriteMultipart};
+use object_store::{ObjectStore, ObjectStoreExt};
 use parking_lot::Mutex;
 use tokio::time::timeout;
 use tonic::Streaming;
@@ -41,8 +41,6 @@ use crate::temp_files::{TempFile, TempFileReader};
 /// The approximate size limit of a batch. A join holds whole batches, also those of which it takes only some rows.
 const BATCH_BYTES: usize = 1 << 20;
 
-/// Rows are uploaded in parts of this size.
-const PART_BYTES: usize = 8 << 20;
 /// The longest pause between two messages of a client. Meanwhile its call counts as a running query.
 const ROWS_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -111,7 +109,7 @@ impl Spool {
 pub struct SpooledRows(TempFile);
 
 impl SpooledRows {
-    /// Copies an object that [`Self::upload`] has written into an empty temporary file, and verifies its checksum.
+    /// Copies an object with an Arrow stream into an empty temporary file, and verifies its checksum.
     pub(crate) async fn download(
         file: TempFile,
         store: &dyn ObjectStore,
@@ -130,23 +128,6 @@ impl SpooledRows {
         }
         writer.flush().map_err(ArrowError::from)?;
         Ok(Self(file))
-    }
-
-    /// Stores the rows as an object, and returns its checksum.
-    ///
-    /// # Errors
-    /// Those of the object store.
-    pub(crate) async fn upload(&self, store: &dyn ObjectStore, path: &Path) -> Result<u32, Error> {
-        let mut checksum = crc32fast::Hasher::new();
-        let mut upload = WriteMultipart::new_with_chunk_size(store.put_multipart(path).await?, PART_BYTES);
-        let (mut file, mut part) = (self.0.open()?, vec![0; PART_BYTES]);
-        while let len @ 1.. = file.read(&mut part).map_err(ArrowError::from)? {
-            upload.wait_for_capacity(2).await?;
-            upload.write(&part[..len]);
-            checksum.update(&part[..len]);
-        }
-        upload.finish().await?;
-        Ok(checksum.finalize())
     }
 
     /// Reads the batches in their order.

@@ -10,6 +10,7 @@
 mod engine;
 mod event_time_order;
 mod footer_cache;
+pub(crate) mod obsolete_rows;
 pub(crate) mod scheduled_query;
 pub(crate) mod scheduled_runs;
 mod session;

@@ -4,9 +4,10 @@
 //! subscriber keeps its position, so no process keeps anything for a subscriber that is slow or gone.
 //!
 //! * `position` says which events a subscriber has.
-//! * `history` reads the table.
+//! * `history` reads the table, which also has the rows of `loads`.
 
 mod history;
+mod loads;
 mod position;
 
 use std::collections::{HashMap, HashSet};
@@ -58,6 +59,8 @@ struct Subscription {
     position: Position,
     /// The streams that may still have events from before the call, each with the last such event once that is known.
     behind: HashMap<StreamId, Option<u64>>,
+    /// The time of the table's last change, when the subscriber last had all its loads.
+    loads_sent_at_us: Option<i64>,
     /// The last message without its rows, and when it was sent.
     last_message: (Changes, Instant),
 }
@@ -114,6 +117,7 @@ impl Subscription {
                 behind: streams.iter().map(|stream| (*stream, None)).collect(),
                 position: Position::of(&group, &catalog),
                 group: group.id,
+                loads_sent_at_us: None,
                 feature_names: request.feature_names,
                 inner,
                 caller,
@@ -148,12 +152,16 @@ impl Subscription {
                 self.behind.clear();
             }
         }
+        if self.position.loads.is_none() {
+            self.position.loads = Some(self.end_of_loads(&selection).await?);
+        }
         self.position.follow_streams(&self.streams);
         self.send(&selection, &RecordBatch::new_empty(Arc::clone(&selection.schema))).await
     }
 
     /// Sends events until an error ends the subscription.
     async fn follow(mut self) -> Result<Outcome, Error> {
+        self.send_loads().await?;
         // A record's events in a closed stream come before its events in the stream that has followed.
         while self.position.lacks_closed_streams() {
             self.send_history().await?;
@@ -168,6 +176,7 @@ impl Subscription {
             while let Ok(chunk) = results.try_recv() {
                 chunks.push(chunk?);
             }
+            self.send_loads().await?;
             self.send_chunks(&chunks).await?;
             while chunks.iter().any(|chunk| chunk.trimmed_sequence > self.position.sequence(chunk.stream)) {
                 if !self.send_history().await? {
@@ -220,7 +229,7 @@ impl Subscription {
         self.position.table_changed_at_us = selection.version.table_changed_at_us;
         let mut pieces = Pieces::of(rows, self.inner.settings.message_bytes_max);
         while let Some((piece, ipc)) = pieces.encode_next()? {
-            self.position.advance(&piece);
+            self.position.advance(&piece, &selection.group);
             let (count, bytes) = (piece.num_rows() as u64, ipc.len() as u64);
             let (is_caught_up, table_changed_at_us) = (self.behind.is_empty(), selection.version.table_changed_at_us);
             let news = Changes { is_caught_up, table_changed_at_us, ..Changes::default() };

@@ -5,13 +5,14 @@
 //! [`checked_imports`] refuses imported files that another program has changed.
 //! [`information_schema`] lists tables and columns. [`permitted_columns`] removes what a caller may not read.
 //! [`valid_rows`] leaves out reverted events and outdated markers. [`event_table`] has each event once, with the help of
-//! [`rewritten_events`].
+//! [`rewritten_events`]. [`feed`] finds the rows after a position.
 //! [`time_travel`] finds the earlier versions that a statement asks for, [`table_name`] names them, and
 //! [`version_list`] lists them.
 
 pub(crate) mod catalog;
 mod checked_imports;
 pub(crate) mod event_table;
+pub(crate) mod feed;
 pub(crate) mod file_columns;
 pub(crate) mod history_uses;
 mod imported_rows;

@@ -1,7 +1,7 @@
 //! One round of the repair of a window view from its source's table, which is also the backfill of a new view.
 //!
-//! 1. Note the table's state, and find the entities that are *dirty*: a new row replaces one of their events. A new
-//!    view, a shard that has missed events, a load and an erasure make everything dirty.
+//! 1. Note the table's state, and find the entities that are *dirty*: a new row replaces one of their events, or
+//!    was loaded. A new view, a shard that has missed events, a large load and an erasure make everything dirty.
 //! 2. Wait until all puts so far are delivered.
 //! 3. *Cut*: each shard settles what it has, begins a generation, and returns its cursors.
 //! 4. Wait until the table has reached these cursors.
@@ -168,12 +168,10 @@ impl<'a> Repair<'a> {
         let (first_shard, states, now) = (self.first_shard()?, self.open().await?, self.now());
         let table = self.source.open().await?;
         let TableState { offsets, fingerprint, .. } = table.state().clone();
-        let is_usable =
-            |saved: &&RepairProgress| saved.fingerprint == fingerprint && states.iter().all(|state| state.is_ready);
-        let saved = states[0].progress.as_ref().filter(is_usable).filter(|_| !rebuild);
+        let saved = states[0].progress.as_ref().filter(|_| !rebuild && states.iter().all(|state| state.is_ready));
         let readable_from = states.iter().map(|state| state.complete_from).min().unwrap_or(i64::MIN);
         let dirty = match saved {
-            Some(saved) => find_dirty(&*table, readable_from, &saved.offsets).await?,
+            Some(saved) => find_dirty(&*table, readable_from, saved).await?,
             None => Dirty::ALL,
         };
         let swept_at = saved.map(|saved| saved.swept_at).filter(|at| now < at + DAY && dirty.entities.is_some());
@@ -332,7 +330,7 @@ impl std::fmt::Debug for Repair<'_> {
     }
 }
 
-async fn find_dirty(table: &dyn SourceTable, from: i64, checked: &Offsets) -> Result<Dirty, Error> {
+async fn find_dirty(table: &dyn SourceTable, from: i64, saved: &RepairProgress) -> Result<Dirty, Error> {
     let (mut entities, mut bytes, mut since) = (BTreeSet::new(), 0, i64::MAX);
     let mut add = |TableEvent { entity, event, .. }: TableEvent<'_>| {
         since = since.min(start_of_day(event.order.time));
@@ -341,8 +339,12 @@ async fn find_dirty(table: &dyn SourceTable, from: i64, checked: &Offsets) -> Re
         }
         Ok(())
     };
-    if table.state().offsets != *checked {
-        table.rewritten_events(from, checked, &mut add).await?;
+    if table.state().fingerprint != saved.fingerprint && !table.loaded_events(from, saved.fingerprint, &mut add).await?
+    {
+        return Ok(Dirty::ALL);
+    }
+    if table.state().offsets != saved.offsets {
+        table.rewritten_events(from, &saved.offsets, &mut add).await?;
     }
     Ok(if bytes < DIRTY_BYTES_MAX { Dirty { entities: Some(entities), since } } else { Dirty::ALL })
 }

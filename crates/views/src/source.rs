@@ -46,6 +46,15 @@ pub trait SourceTable: Send + Sync {
         checked: &'a Offsets,
         visit: Visitor<'a>,
     ) -> BoxFuture<'a, Result<(), Error>>;
+
+    /// Visits every version of the events from the time `from` on that loads have added or replaced since the table had
+    /// a fingerprint, and perhaps others. Returns false if more than small loads have changed the fingerprint.
+    fn loaded_events<'a>(
+        &'a self,
+        from: i64,
+        fingerprint: u64,
+        visit: Visitor<'a>,
+    ) -> BoxFuture<'a, Result<bool, Error>>;
 }
 
 /// What a version of a table contains.

@@ -408,24 +408,19 @@ def test_a_forbidden_feature_is_kept_for_a_writer_who_may_read_nothing(cluster, 
     assert online(cluster, group) == {"trips": "1", "salary": SALARY}
 
 
-def test_pins_and_baselines_need_permissions_and_are_audited(cluster, group):
+def test_saved_sets_and_baselines_are_audited(cluster, group):
     reader, hana = cluster.reader, cluster.hana
     assert salaries(cluster, group)
     join = {"spine_sql": "SELECT 1 AS id, now() AS cut FROM range(100)", "cut_off_column": "cut",
             "joins": [{"feature_group": group, "spine_key_column": "id"}]}
-    assert "PinHistory" in refusal(reader, "PointInTimeJoin", **join, save={"name": "read", "pin": True})
     list(reader.stream("PointInTimeJoin", [{**join, "save": {"name": "read"}}]))
-    assert "PinHistory" in refusal(reader, "PinTrainingSet", name="read", pinned=True)
     list(hana.stream("PointInTimeJoin", [{**join, "save": {"name": "owned", "pin": True}}]))
     hana.call("Profile", feature_group=group, training_set="owned")
-    hana.call("PinTrainingSet", name="read", pinned=True)
-    reader.call("PinTrainingSet", name="read", pinned=False)
     hana.call("DeleteTrainingSet", name="owned")
     entries = [json.loads(line) for line in cluster.audit.read_text().splitlines() if '"training_set"' in line]
     assert all(it["outcome"] == "ok" and group in it["resource"] for it in entries)
     assert [(it["principal"], it["action"], it["details"]["change"]) for it in entries] == [
-        ("reader", "ReadHistory", "save"), ("hana", "PinHistory", "save"),
-        ("hana", "PinHistory", "pin"), ("reader", "PinHistory", "release"), ("hana", "PinHistory", "delete")]
+        ("reader", "ReadHistory", "save"), ("hana", "ReadHistory", "save"), ("hana", "ReadHistory", "delete")]
 
     hana.call("CreateFeatureService", name=group, selections=[{"feature_group": group}])
     list(hana.stream("PointInTimeJoin", [{**join, "save": {"name": "trained"}}]))

@@ -5,6 +5,7 @@ import concurrent.futures
 import contextlib
 import json
 import os
+import re
 import time
 
 import kafka
@@ -432,6 +433,22 @@ def test_a_bad_message_of_a_purged_record_is_not_stored(granary, broker):
         granary.define(source("spoilt", keyed, rest="AS SELECT *, kafka.key AS id, 'a|b' AS shop").replace("spoilt_in", f"key{key}_in"))
         granary.wait(f"key{key}")
     assert [len(granary.rejected(name)) for name in ("key0", "key1")] == [0, 2]
+
+
+@pytest.mark.parametrize("has_history", [True, False])
+def test_a_purge_erases_the_rejected_messages_of_its_records_and_no_others(granary, broker, has_history):
+    name = f"forgotten_{str(has_history).lower()}"
+    whole = [{"id": 42, "at": TIME, "n": "many"}, {"id": 7, "at": TIME, "n": 42, "note": "new"}]
+    broker.send(topic := broker.create_topic(), [*whole, b'{"id": 42, "at', b'{"id": 1420, "at'])
+    granary.define(f"{group(name)} WITH (offline = {has_history})", source(name, topic))
+    offsets = lambda: granary.wait(name) and sorted(re.findall(r"'offset': (\d+)", str(granary.run("scan", f"{name}_in_rejected"))))
+    assert offsets() == ["0", "1", "2", "3"]
+    granary.run("purge", name, "--record=42", "--yes")
+    assert offsets() == ["1", "3"]
+    granary.source("reset", name, "--start=beginning")
+    assert offsets() == ["1", "1", "3", "3"]
+    if has_history:
+        assert {it["offset"] for it in granary.sql(f'SELECT * FROM "{name}_in_rejected$raw"')} == {1, 3}
 
 
 def test_a_purged_rejected_message_is_not_stored_again(granary, broker):

@@ -110,8 +110,8 @@ def test_damage_gets_into_no_other_table_or_training_set(server, tmp_path):
     server.output(
         "training-set", f"--spine-file={tmp_path / 'labels.parquet'}", "--cut-off=cut", "--with=g", "--name=set"
     )
-    (stored,) = server.data_dir.rglob("labels/*.arrows")
-    flip(stored, stored.read_bytes().index(bytes(range(8, 0, -1))))
+    (stored,) = server.data_dir.rglob("training-sets/rows/*")
+    flip(stored, stored.stat().st_size - 20)
     assert stored.name in server.run("training-set", "rebuild", "set").stderr
     (definition,) = server.data_dir.rglob("training-sets/set.pb")
     flip(definition, definition.read_bytes().index(b"cut"))

@@ -151,7 +151,7 @@ def test_a_load_and_a_revert_do_not_begin_to_write_during_a_purge(cluster, name,
     assert online(cluster, name, [1, 2]) == [None, 666] and count(cluster, name) == 1
 
 
-def test_a_training_set_whose_version_is_purged_before_its_pin_is_not_saved(cluster, name):
+def test_a_training_set_whose_version_is_purged_meanwhile_is_not_saved(cluster, name):
     cluster.good.call("CreateFeatureGroup", **definition(name))
     put(cluster.good, name, 1, 1, 1)
     assert count(cluster, name) == 1
@@ -163,7 +163,7 @@ def test_a_training_set_whose_version_is_purged_before_its_pin_is_not_saved(clus
     cluster.history.granary("purge", name, "--record=1")
     with pytest.raises(grpc.RpcError, match="the training set is not saved"):
         list(batches)
-    assert cluster.history.call("ListTrainingSets") == {} and not any(cluster.directory.glob(f"lake/**/pins/{name}.json"))
+    assert cluster.history.call("ListTrainingSets") == {} and not any(cluster.directory.glob("lake/**/training-sets/rows/*"))
 
 
 def test_a_job_beyond_the_limit_is_refused_and_queries_are_not(cluster, name):

@@ -170,7 +170,7 @@ def test_a_table_that_has_lost_a_load_is_refused_until_the_loss_is_accepted(serv
         assert "has lost acknowledged" in server.run(*command).stderr
     assert server.granary("offline", "accept-data-loss", name, "--yes")["has_lost_loads"]
     assert server.granary(*load)["rows"] == value(server, name) == 1
-    assert "has lost the version" in server.run("training-set", "rebuild", name).stderr
+    assert [row["n"] for row in server.rows("training-set", "rebuild", name)] == [1]
 
 
 def test_a_copy_of_a_table_is_refused_if_it_lacks_a_purge_the_retention_or_a_later_load(server, name, tmp_path):
@@ -342,7 +342,7 @@ def test_event_times_in_floats_of_32_bits_are_refused(server, name, tmp_path):
         assert done.returncode == 2 and "may have lost digits" in done.stdout + done.stderr, done
 
 
-def test_accepting_replaced_commits_says_that_puts_are_lost_and_which_sets(server, name):
+def test_accepting_replaced_commits_says_that_puts_are_lost_and_keeps_saved_sets(server, name):
     create_group(server, name)
     for n in range(3):
         server.granary("put", name, f"id=r{n}", f"at={TIME}", f"n={n}")
@@ -356,13 +356,4 @@ def test_accepting_replaced_commits_says_that_puts_are_lost_and_which_sets(serve
     shown = subprocess.run([binary(), "offline", "accept-data-loss", name, f"--endpoint={server.endpoint}"], capture_output=True, text=True)
     assert "their rows are lost, also those of puts" in shown.stdout
     assert server.granary("offline", "accept-data-loss", name, "--yes")["has_replaced_commits"]
-    (listed,) = [it for it in server.granary("training-set", "list")["training_sets"] if it["name"] == name]
-    assert "has lost the version" in listed["lost_because"]
-
-    # A log that cannot be read says nothing about the set, although the loaded version of the table still answers.
-    first = commit.with_name(f"{0:020}.json")
-    content = first.read_bytes()
-    first.write_text("{")
-    failed, counted = server.run("training-set", "list"), server.run("sql", f'SELECT count(*) FROM "{name}"')
-    first.write_bytes(content)
-    assert failed.returncode != 0 and counted.returncode == 0, (failed, counted)
+    assert [row["n"] for row in server.rows("training-set", "rebuild", name)] == [1]

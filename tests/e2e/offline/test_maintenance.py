@@ -1,4 +1,4 @@
-"""Saved training sets, pins, retention, and the maintenance that the compactor does by itself."""
+"""Saved training sets, retention, and the maintenance that the compactor does by itself."""
 
 import contextlib
 import datetime as dt
@@ -53,19 +53,19 @@ def numbers(server, name):
     return [row["n"] for row in server.rows("sql", f'SELECT n FROM "{name}" ORDER BY n', "--wait")]
 
 
-def test_a_pinned_set_is_rebuilt_after_corrections_rewrites_and_vacuums(server, name, tmp_path):
+def test_a_saved_set_is_rebuilt_after_corrections_rewrites_and_vacuums(server, name, tmp_path):
     create_group(server, name)
     load(server, name, tmp_path, 1)
     spine = "SELECT id, random() AS label, now() AS cut FROM (VALUES ('a'), ('b'), ('c')) t(id) ORDER BY label"
     join = ["training-set", "--spine", spine, "--cut-off=cut", f"--with={name}:n"]
-    first = server.rows(*join, "--name", name, "--pin")
+    first = server.rows(*join, "--name", name)
     assert server.run(*join, "--name", name).returncode == 5
     load(server, name, tmp_path, 2)
     assert {row.get("n") for row in server.rows(*join)} == {2, None}
     assert {row.get("n") for row in server.rows(*join, f"--as-of={name}=1")} == {1, None}
     offline(server, "optimize", name)
     vacuumed = offline(server, "vacuum", name, "--grace=0s")
-    assert (vacuumed["files"], vacuumed["pinned_files"]) == (1, 1)
+    assert (vacuumed["files"], vacuumed["pinned_files"]) == (2, 0)
     assert server.rows("training-set", "rebuild", name) == first
 
     [listed] = [it for it in server.granary("training-set", "list")["training_sets"] if it["name"] == name]
@@ -74,8 +74,7 @@ def test_a_pinned_set_is_rebuilt_after_corrections_rewrites_and_vacuums(server, 
     assert result["files"] == 2 and polars.read_parquet(tmp_path / "set.parquet")["id"].to_list() == [it["id"] for it in first]
 
     server.granary("training-set", "unpin", name)
-    assert offline(server, "vacuum", name, "--grace=0s")["files"] == 1
-    assert server.run("training-set", "rebuild", name).returncode == server.run("training-set", "pin", name).returncode == 3
+    assert server.rows("training-set", "rebuild", name) == first
     server.granary("training-set", "delete", name)
     assert not [path for path in server.data_dir.rglob("training-sets/**/*") if path.is_file()]
 
@@ -141,7 +140,7 @@ def test_a_file_can_go_back_to_its_earlier_content_and_is_refused_aloud_if_it_ha
     wait_until(lambda: status(server, name)["refused_files"] == 1, 60, "the refusal")
 
 
-def test_a_restored_table_neither_gives_a_saved_set_another_version_nor_hides_a_loss(server, name, tmp_path):
+def test_a_restored_table_neither_changes_a_saved_set_nor_hides_a_loss(server, name, tmp_path):
     create_group(server, name)
     load(server, name, tmp_path, 1)
     import_file(server, name, "rows.parquet", id=["a"], at=["2024-01-01T00:00:00Z"], n=[2])
@@ -150,14 +149,11 @@ def test_a_restored_table_neither_gives_a_saved_set_another_version_nor_hides_a_
     server.copy_files(directory, tmp_path / "backup")
     save = lambda set: server.rows(
         "training-set", "--spine", "SELECT 'a' AS id, now() AS cut", "--cut-off=cut", f"--with={name}:n", f"--name={set}", "--pin")
-    listed = lambda set: next(it for it in server.granary("training-set", "list")["training_sets"] if it["name"] == set)
-    save(f"{name}-kept")
     offline(server, "optimize", name)
-    save(name)
+    saved = save(name)
     server.copy_files(tmp_path / "backup", directory, replace=True)
     load(server, name, tmp_path, 999)
-    assert "has lost the version" in server.run("training-set", "rebuild", name).stderr
-    assert not listed(f"{name}-kept")["pinned"], "the backup lacks the pin"
+    assert server.rows("training-set", "rebuild", name) == saved
 
     # A missing file of the restored copy would stay in the table for a day.
     file = import_file(server, name, "later.parquet", id=["b"], at=["2024-01-01T00:00:00Z"], n=[3])
@@ -170,7 +166,7 @@ def test_a_restored_table_neither_gives_a_saved_set_another_version_nor_hides_a_
     server.copy_files(tmp_path / "backup", directory, replace=True)
     assert "has lost acknowledged" in server.run("sql", f'SELECT * FROM "{name}"').stderr
     wait_until(lambda: f"{name}: " in server.run("status").stdout, 60, "the problem in the status")
-    assert "has lost acknowledged" in listed(name)["lost_because"]
+    assert server.rows("training-set", "rebuild", name) == saved
     offline(server, "accept-data-loss", name, "--yes")
 
 

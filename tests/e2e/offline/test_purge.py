@@ -47,7 +47,7 @@ def test_no_file_has_the_identifier_after_a_purge(name, tmp_path, create_group):
         server.granary("load", name, rows_of(tmp_path / "loaded.parquet", 6, 7))
         rows_of(tmp_path / "imported", 8, 9).rename(books.directory / "data" / "imported.parquet")
         wait_until(lambda: trips(server, name) == list(range(10)), 60, "the import")
-        spine = f"SELECT '{OTHER}' AS user_id, now() AS cut"
+        spine = f"SELECT user_id, now() AS cut FROM (VALUES ('{PERSON}'), ('{OTHER}')) t(user_id)"
         server.rows("training-set", "--spine", spine, "--cut-off=cut", f"--with={name}", "--name=pinned", "--pin")
         server.stop()
         (books.directory / "data" / "left-by-a-killed-put.parquet#17").write_text(PERSON)
@@ -61,10 +61,9 @@ def test_no_file_has_the_identifier_after_a_purge(name, tmp_path, create_group):
         assert files_with(server.data_dir, PERSON) == files_with(server.data_dir, SECRET) == []
         assert PERSON not in (tmp_path / "server.log").read_text() + json.dumps(receipt)
         assert receipt["record_hashes"] == [hashlib.sha256(f"{name}\0{PERSON}".encode()).hexdigest()]
-        assert (receipt["erased_rows"], receipt["nodes"], receipt["lost_pins"]) == (6, [1, 2, 3], ["pinned"])
+        assert (receipt["erased_rows"], receipt["nodes"], receipt["lost_pins"]) == (6, [1, 2, 3], [])
         assert receipt["not_reached"][0].startswith("cut-short.parquet") and receipt["in_backup_until_ms"] == 0
-        rebuilt = server.run("training-set", "rebuild", "pinned")
-        assert rebuilt.returncode == 3 and "a record was erased" in rebuilt.stderr
+        assert [(it["user_id"], it["trips"]) for it in server.rows("training-set", "rebuild", "pinned")] == [(OTHER, 9)]
         assert "erased" in server.run("sql", f'SELECT * FROM "{name}" FOR VERSION AS OF 1').stderr
 
         put(server, name, OTHER, 11)
@@ -120,7 +119,7 @@ def test_texts_of_queries_and_names_of_files_are_erased_or_in_the_receipt(name, 
         receipt = server.granary("purge", name, "--record", PERSON, "--backups")
         texts = [ended(athena, query)["Query"] for query in queries]
         assert (texts, receipt["erased_queries"]) == (["-- erased by a purge"] * 3 + [f"{found}'{OTHER}'"], 5)
-        assert "from which a record was erased" in server.run("training-set", "rebuild", "selected").stderr
+        assert {it["user_id"] for it in server.rows("training-set", "rebuild", "selected")} == {OTHER}
         named = [line.split()[0].rstrip(",") for line in receipt["not_reached"]]
         assert {f"about-{PERSON}.txt", "export.csv", *results[:3]} <= set(named) and results[4] not in named
         left = {pathlib.Path(path).name for path in files_with(server.data_dir, PERSON)}
@@ -163,3 +162,21 @@ def test_a_purge_fails_while_a_node_is_down_and_succeeds_when_it_is_repeated(tmp
         down.start()
         assert query.job("Purge", feature_group="users", records=[PERSON], backups=True)["purge"]["nodes"] == ["1", "2", "3"]
         assert files_with(tmp_path, PERSON) == [] and files_with(down.directory, OTHER)
+
+
+def test_no_file_has_what_a_scheduled_view_has_made_of_a_purged_record(name, tmp_path):
+    with running(tmp_path) as server:
+        create_users(server.client("sagemaker"), name)
+        put(server, name, PERSON, 1)
+        put(server, name, OTHER, 2)
+        server.granary("define", f"""CREATE FEATURE VIEW own EVERY '1d' KEY (user_id) AS SELECT user_id, last_trip_time FROM "{name}";
+            CREATE FEATURE VIEW everyone EVERY '1d' KEY (k) AS SELECT 1 AS k, max(last_trip_time) AS longest FROM own""")
+        server.granary("feature-view", "wait", "everyone")
+        spine = f"SELECT user_id, 1 AS k, now() AS cut FROM (VALUES ('{PERSON}'), ('{OTHER}')) t(user_id)"
+        join = ["training-set", "--spine", spine, "--cut-off=cut", "--with=own", "--with=everyone"]
+        assert [row["longest"] for row in server.rows(*join, "--name=saved")] == [SECRET] * 2
+        assert "training-sets/rows" in " ".join(files_with(server.data_dir, SECRET))
+
+        server.granary("purge", name, "--record", PERSON, "--backups")
+        assert files_with(server.data_dir, PERSON) == files_with(server.data_dir, SECRET) == []
+        assert [(row["user_id"], row["longest"]) for row in server.rows("training-set", "rebuild", "saved")] == [(OTHER, "")]

@@ -32,6 +32,15 @@ def backup_frames(data):
     return b"".join(frames)
 
 
+def saved_rows(data):
+    """The values in the object of a saved training set. Each Arrow stream follows its length and checksum."""
+    rows, at = [], 0
+    while 0 < (length := int.from_bytes(data[at:at + 8], "little")) <= len(data) - at - 12:
+        at += 12 + length
+        rows += pa.ipc.open_stream(data[at - length:at]).read_all().to_pylist()
+    return str(rows).encode()
+
+
 def content(path):
     """The bytes of a file, and what is compressed in them."""
     data = path.read_bytes()
@@ -39,6 +48,8 @@ def content(path):
         return data + str(pq.read_table(pa.BufferReader(data)).to_pylist()).encode()
     if data.startswith(b"\x28\xb5\x2f\xfd"):
         return zstd(data)
+    if path.parent.match("training-sets/rows"):
+        return saved_rows(data)
     if data.startswith(b"GRBACKP"):
         return data + backup_frames(data)
     return data + avro_blocks(data) if data.startswith(b"Obj\x01") else data

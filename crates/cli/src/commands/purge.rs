@@ -14,7 +14,7 @@ use crate::client::JobsClient;
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-This cannot be undone. It deletes all earlier versions of the group's table, including pinned ones, and every node
+This cannot be undone. It deletes all earlier versions of the group's table, and every node
 rewrites its files. So erase many records with one command. All nodes must be up; if the command fails, repeat it.
 
 Examples:
@@ -77,7 +77,7 @@ pub(super) fn to_text(receipt: &PurgeReceipt) -> String {
         backup_line(receipt.in_backup_until_ms),
         list("ids of the deleted groups of this name that were purged too", &deleted),
         list("records (SHA-256 of the group's name, a zero byte and the identifier)", &receipt.record_hashes),
-        list("pinned training sets that can no longer be rebuilt", &receipt.lost_pins),
+        list("saved training sets that have lost their rows", &receipt.lost_pins),
         list("not reached", &receipt.not_reached),
     ]
     .concat()

@@ -26,7 +26,7 @@ const RETRY_PAUSE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 #[command(after_help = "\
-Prints puts, updates, deletes, expiries and reverts, in order for each record. Loads and purges have no events. With
+Prints puts, updates, deletes, expiries and reverts, in order for each record, and the rows of loads. With
 --output json or csv, an event has all columns of `GROUP$raw` in SQL. After a fault the command continues by itself, unless
 it gets nothing for --timeout.
 
@@ -115,7 +115,7 @@ impl Tail<'_> {
             .is_some_and(|it| it != changes.table_changed_at_us)
         {
             tracing::warn!(
-                "a load, an import, a purge, a restore or a new retention may have changed the group without events"
+                "the table has changed: unless that was a load, the group may have changed without events"
             );
         }
         if let Some(file) = self.args.position_file.clone() {

@@ -59,8 +59,7 @@ pub(super) async fn run(
             rows::write(context, &result, config, Origin::Join(""), rebuild).await
         }
         Some(SavedCommand::List) => saved::list(context).await,
-        Some(SavedCommand::Pin { name }) => saved::pin(context, name, true).await,
-        Some(SavedCommand::Unpin { name }) => saved::pin(context, name, false).await,
+        Some(SavedCommand::Pin { name }) => saved::pin(context, name).await,
         Some(SavedCommand::Delete { name }) => saved::delete(context, name).await,
     }
 }

@@ -79,7 +79,7 @@ fn describe(visit: &Visit, set: &SavedTrainingSet, profiles: &Profiles) -> Marku
     };
     html! {
         section {
-            h2 { (set.name) @if set.pinned { " " span.badge { "pinned" } } }
+            h2 { (set.name) }
             p {
                 (counted(set.rows as usize, "row")) ", made " (age(set.created_at_ms.cast_signed() * 1_000, visit.now_us()))
                 @if !set.created_by.is_empty() { " by " (set.created_by) }

@@ -53,10 +53,13 @@ const CLOCK_SKEW_MAX: Duration = Duration::from_mins(10);
 /// How often one stage reads the history because a shard has forgotten more dead cells.
 const ENDINGS_READS_MAX: usize = 4;
 
-/// The calls of one job to the shards, for the job's first group.
+/// The calls of one job to the shards, for one group.
 pub(crate) struct BulkWriter<'a> {
     context: &'a Context,
     job: &'a RunningJob,
+    group: &'a Arc<FeatureGroup>,
+    /// The caller whose permission each piece needs.
+    caller: Caller,
     /// With connections of its own, on which no small call waits behind a piece.
     replicas: ReplicaClient,
     /// The shards at the beginning.
@@ -77,6 +80,7 @@ pub(crate) struct BulkWriter<'a> {
 }
 
 impl<'a> BulkWriter<'a> {
+    /// For the job's first group.
     pub(crate) fn new(context: &'a Context, job: &'a RunningJob, options: &LoadOptions) -> Self {
         let (group, names) = (&job.groups[0], &options.merged_features);
         let merged = names.iter().filter_map(|name| Some(group.schema.by_name(name)?.ordinal));
@@ -85,6 +89,8 @@ impl<'a> BulkWriter<'a> {
         Self {
             context,
             job,
+            group,
+            caller: job.caller.clone(),
             replicas: ReplicaClient::new(&context.runtime, context.catalog.clone(), settings, Metrics::default()),
             shards: context.catalog.borrow().shards().iter().map(|shard| shard.id).collect(),
             patched_features: patch.map(|patch| ordinals_to_wire(&patch.features)).unwrap_or_default(),
@@ -96,6 +102,11 @@ impl<'a> BulkWriter<'a> {
             checked_until: Mutex::default(),
             removed_until: Mutex::default(),
         }
+    }
+
+    /// For the rows of a scheduled view, which no principal writes.
+    pub(crate) fn for_view(context: &'a Context, job: &'a RunningJob, view: &'a Arc<FeatureGroup>) -> Self {
+        Self { group: view, caller: Caller::trusted(), ..Self::new(context, job, &LoadOptions::default()) }
     }
 
     /// The permissions that each piece needs.
@@ -191,7 +202,7 @@ impl<'a> BulkWriter<'a> {
 
     /// Reads from the history what the shards may have forgotten.
     async fn read_endings(&self, rows: &SortedRows, memory: MemoryReservation) -> Result<SortedRows, Error> {
-        let (query, group, stamps) = (&self.context.query, &self.job.groups[0], self.current_stamps().await?);
+        let (query, group, stamps) = (&self.context.query, self.group, self.current_stamps().await?);
         query.wait_until_flushed(group.id).await?;
         let (first_us, now_us) = (rows.first_seconds * 1_000_000, self.last_stamp().micros());
         let history = query.history(group).await?;
@@ -277,7 +288,7 @@ impl<'a> BulkWriter<'a> {
 
     /// Sends a piece until its shard has applied it.
     async fn send(&self, shard: ShardId, rows: Vec<LoadedRow>) -> Result<(), Error> {
-        let (runtime, group) = (&self.context.runtime, &self.job.groups[0]);
+        let (runtime, group) = (&self.context.runtime, self.group);
         self.check_retention(&rows)?;
         self.job.unless_stopped(self.throttle(rows.len())).await?;
         self.job.unless_stopped(self.charge_quotas(&rows)).await?;
@@ -350,10 +361,10 @@ impl<'a> BulkWriter<'a> {
     }
 
     async fn attempt(&self, shard: ShardId, piece: &LoadPiece, deadline: Deadline) -> Result<LoadReply, ApiError> {
-        let group = &self.job.groups[0];
+        let group = self.group;
         let deleted = || ApiError::new(ErrorKind::NotFound, format!("feature group {:?} was deleted", group.name));
         let present = self.context.catalog.borrow().group(&group.reference()).filter(|it| it.id == group.id).cloned();
-        Self::authorize(&self.job.caller, &present.ok_or_else(deleted)?)?;
+        Self::authorize(&self.caller, &present.ok_or_else(deleted)?)?;
         self.context.catalog.borrow().membership().check_formed("loads")?;
         let call = |channel: Channel| async move {
             let request = ShardLoadRequest { shard: shard.0, piece: Some(piece.clone()) };

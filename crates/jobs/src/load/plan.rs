@@ -36,6 +36,8 @@ pub(super) struct Plan {
     pub(super) is_loaded: Vec<bool>,
     /// For each listed file, the rows that are not new.
     pub(super) last_versions: Vec<Option<RowHashes>>,
+    /// For each listed file of a group without event times, the time that a purge is compared with.
+    pub(super) known_since: Vec<Option<EventTime>>,
     /// The [`PastLoad::call`] of the last load that this plan knows.
     pub(super) last_load: Option<u64>,
     pub(super) known_files: Vec<KnownFile>,
@@ -157,6 +159,7 @@ pub(super) fn plan(
         };
         plan.is_loaded.push(known.as_ref().is_none_or(|known| known.state() == KnownFileState::Changed));
         plan.last_versions.push(planner.rows_to_compare(file));
+        plan.known_since.push(planner.known_since(file));
         plan.known_files.extend(known.map(|known| KnownFile { file: index, ..known }));
     }
     Ok(plan)
@@ -218,6 +221,13 @@ impl<'a> Planner<'a> {
             None => loads.first().filter(|_| !file.path.is_empty() && !self.group.uses_write_time),
         };
         own.or(other).copied()
+    }
+
+    /// Rows without event times are as old as their file, or as the first load of the same bytes.
+    fn known_since(&self, file: &ListedFile) -> Option<EventTime> {
+        let first_load_ms = self.loads_of(file).last().map(|(index, _)| self.history.loads[*index].loaded_at_ms);
+        let times = first_load_ms.into_iter().chain(Some(file.modified_at_ms).filter(|ms| *ms > 0));
+        times.min().filter(|_| self.group.uses_write_time && !file.path.is_empty()).map(time_of)
     }
 
     /// All rows count as new if the online store may lack those of the last version, and must have them.
@@ -364,6 +374,7 @@ mod tests {
             fingerprint: None,
             last_erasure: None,
             call: 0,
+            document: 0,
         });
         let mut dropped = after.clone();
         dropped.schema = after.schema.without(&[granary_types::FeatureOrdinal(2)], true).expect("a schema");

@@ -183,7 +183,8 @@ impl<'a, 'b> Receiver<'a, 'b> {
         }
         (self.file, self.file_rows) = (Some(next), 0);
         if let Some(file) = self.listed.get(next).filter(|_| self.plan.is_loaded[next]) {
-            let begun = self.new_rows.begin_file(&file.path, self.plan.last_versions[next]).await;
+            let begun =
+                self.new_rows.begin_file(&file.path, self.plan.last_versions[next], self.plan.known_since[next]).await;
             begun.map_err(|error| self.in_file(error))?;
         }
         Ok(())

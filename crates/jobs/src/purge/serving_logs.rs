@@ -5,8 +5,12 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
+use arrow::array::AsArray;
+use arrow::compute::cast;
+use arrow::datatypes::DataType;
 use granary_auth::{Action, Resource};
 use granary_catalog::CatalogView;
+use granary_offline_store::RowTest;
 use granary_types::serving_log::{LOG_DELAY_MAX, LoggedSelection};
 use granary_types::{FeatureGroup, FeatureGroupStatus};
 
@@ -48,36 +52,49 @@ impl Context {
         }
         job.step("wait for the serving logs");
         self.runtime.sleep(LOG_DELAY_MAX).await;
-        let oldest_version = purge.receipt.oldest_version;
         for (log, wanted) in &searches {
-            self.erase_in_log(purge, log, wanted).await?;
+            let columns: Vec<_> = wanted.keys().map(String::as_str).collect();
+            self.erase_rows_that_refer(purge, log, (&columns, &has_any(Arc::clone(wanted)))).await?;
         }
-        let logs: Vec<_> = searches.into_iter().map(|(log, _)| log).collect();
-        if job.groups.iter().all(|group| group.serving_log.is_none()) {
-            purge.receipt.oldest_version = oldest_version;
-        }
-        self.record_change(&logs).await.map(|()| logs)
+        Ok(searches.into_iter().map(|(log, _)| log).collect())
     }
 
-    /// Erases also if no row is found, because an interrupted purge may have left earlier versions of the table.
-    async fn erase_in_log(
+    /// Erases the records of a group whose rows pass a test of some columns. Erases also if no row is found, because an interrupted
+    /// purge may have left earlier versions of the table.
+    pub(super) async fn erase_rows_that_refer(
         &self,
         purge: &mut Purge<'_>,
-        log: &Arc<FeatureGroup>,
-        wanted: &Arc<Wanted>,
+        group: &Arc<FeatureGroup>,
+        (columns, test): (&[&str], &RowTest),
     ) -> Result<(), Error> {
-        self.query.wait_until_trimmed(log.id).await?;
+        self.query.wait_until_trimmed(group.id).await?;
         loop {
-            purge.job.step("search the serving logs");
-            let Some(table) = self.table_to_purge(log).await? else { return Ok(()) };
-            let records = table.records_with(Arc::clone(wanted), ROUND_RECORDS_MAX).await?;
-            let target = Target { group: Arc::clone(log), records: records.into_iter().collect() };
-            self.erase_target(purge, &target).await?;
+            purge.job.step("search the logged answers and the rejected messages");
+            let Some(table) = self.table_to_purge(group).await? else { return Ok(()) };
+            let records = table.records_with(columns, test, ROUND_RECORDS_MAX).await?;
+            let target = Target { group: Arc::clone(group), records: records.into_iter().collect() };
+            if !target.records.is_empty() {
+                self.tell_rejecting_source(purge.job, group, &target.records).await?;
+            }
+            self.erase_target(purge, &target, None).await?;
             if target.records.len() < ROUND_RECORDS_MAX {
                 return Ok(());
             }
         }
     }
+}
+
+fn has_any(wanted: Arc<Wanted>) -> RowTest {
+    Arc::new(move |rows| {
+        let mut found = vec![false; rows.num_rows()];
+        for (column, wanted) in wanted.iter() {
+            let texts = cast(rows.column(rows.schema_ref().index_of(column)?), &DataType::Utf8)?;
+            for (is_found, text) in found.iter_mut().zip(texts.as_string::<i32>()) {
+                *is_found |= text.is_some_and(|text| wanted.contains(text));
+            }
+        }
+        Ok(found)
+    })
 }
 
 /// Empty unless `log` is a serving log whose keys are identifiers of the `purged` groups, or is purged itself.
@@ -99,9 +116,7 @@ fn wanted_in(catalog: &CatalogView, log: &FeatureGroup, purged: &[Arc<FeatureGro
 /// Whether a selection reads a group, or a window view whose key is the group's key.
 fn is_keyed_by(catalog: &CatalogView, selection: &LoggedSelection, group: &FeatureGroup) -> bool {
     let view = catalog.group_by_id(selection.group).and_then(|it| it.view.as_ref()).filter(|it| it.source == group.id);
-    let own = group.key_features().map(|feature| feature.ordinal);
-    let has_its_key = view.is_some_and(|it| it.keys.iter().flat_map(|key| &key.variables).map(|it| it.ordinal).eq(own));
-    selection.group == group.id || has_its_key
+    selection.group == group.id || view.is_some_and(|view| view.has_key_of(group))
 }
 
 /// Whether a log has values that were computed from the `purged` groups, and that have other keys than these groups.

@@ -3,6 +3,9 @@
 //! A value stands until its key has a newer row. So the table keeps this rule, in whatever order runs are made: **a key
 //! with values in one run has a row one period later, unless that run is the newest.** Where no result has that row, the
 //! key gets a row of nulls. These rows depend on the runs that the table has, so a commit fails if another comes first.
+//!
+//! A run that is made again adds only the rows that differ. Each commit also moves the run log to the versions of the inputs that its
+//! results are from, and notes which other runs are stale by that.
 
 use std::sync::Arc;
 
@@ -12,7 +15,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt, stream};
 use granary_ingest::columns::arrow_type;
 use granary_offline_store::{Load, LoadOutcome, LoadRecord, LoadRows, LoadState, LoadedFile, PastRun, RunLog};
-use granary_query::QueryHandle;
+use granary_query::{QueryHandle, RunQueries};
 use granary_types::schedule::PERIOD_END;
 use granary_types::{ApiError, ErrorKind, EventTime, Feature, FeatureGroup};
 
@@ -20,6 +23,8 @@ use super::Runs;
 use super::compute::{KeySet, RunResult, time_column};
 use crate::Error;
 use crate::job::RunningJob;
+use crate::load::features_of;
+use crate::load::row_hashes::{only, row_hashes};
 
 /// How often the files are written while other processes commit runs of the view.
 const ATTEMPTS_MAX: usize = 20;
@@ -39,15 +44,19 @@ struct Commit<'a> {
     before: RunLog,
     /// The runs that this commit adds, ascending.
     results: Vec<&'a RunResult>,
+    /// The rows that the table has for the run that is being written.
+    stored_rows: KeySet,
+    written_rows: usize,
 }
 
 impl Runs {
-    /// Commits the results, except those of runs that the table has, unless `replaces` is set. Returns the committed runs.
+    /// Commits results of `queries`, which must be ascending, except those of runs that the table has, unless `replaces` is set.
+    /// Returns the committed runs.
     pub(super) async fn commit(
         &self,
         job: &RunningJob,
         view: &Arc<FeatureGroup>,
-        results: &[RunResult],
+        (queries, results): (&RunQueries, &[RunResult]),
         replaces: bool,
     ) -> Result<Vec<PastRun>, Error> {
         let (context, signals) = (&self.context, self.signals(view.id));
@@ -63,8 +72,20 @@ impl Runs {
             // A later purge makes the commit fail.
             job.check_no_purge().await?;
             let before = load.runs().clone();
-            let results = results.iter().filter(|it| replaces || !before.contains(it.run.end)).collect();
-            if let Some(runs) = (Commit { query: &context.query, view, load, before, results }).run().await? {
+            let results: Vec<_> = results.iter().filter(|it| replaces || !before.contains(it.run.end)).collect();
+            if results.is_empty() && !replaces {
+                return Ok(Vec::new());
+            }
+            let (changes, log) = (queries.changes(&before).await?, load.runs());
+            log.stale = queries.stale_runs(view, &before, &changes).await?;
+            results.iter().for_each(|result| _ = log.stale.remove(&result.run.end));
+            log.erased_from_us = log.erased_from_us.into_iter().chain(changes.erased_from_us).min();
+            // Also if another commit has had newer versions, because these results lack the changes in between.
+            log.inputs = changes.positions;
+            let (query, stored_rows) = (&context.query, KeySet::new(&context.query));
+            if let Some(runs) =
+                (Commit { query, view, load, before, results, stored_rows, written_rows: 0 }).run().await?
+            {
                 return Ok(runs);
             }
         }
@@ -76,7 +97,7 @@ impl Commit<'_> {
     /// `None` if another commit has come first.
     async fn run(mut self) -> Result<Option<Vec<PastRun>>, Error> {
         match self.write_all().await {
-            Ok(runs) if !runs.is_empty() => {
+            Ok(runs) if !runs.is_empty() || self.results.is_empty() => {
                 let files = vec![LoadedFile { rows: runs.iter().map(|run| run.rows).sum(), ..LoadedFile::default() }];
                 let state = LoadState::CompleteOffline;
                 let record = LoadRecord { state, files, fingerprint: None, again: true, compared_until: None };
@@ -97,11 +118,14 @@ impl Commit<'_> {
             if self.load.runs().last().is_some_and(|last| run.end > last + period) {
                 break;
             }
+            self.written_rows = 0;
             let run = PastRun { removed_keys: self.write_run(run.end, period).await?, ..run.clone() };
             if self.before.last() > Some(run.end) && self.result(run.end + period).is_none() {
                 self.end_values(run.end, period).await?;
             }
-            self.load.runs().add(run.clone(), period, call);
+            if self.written_rows > 0 || !self.before.contains(run.end) {
+                self.load.runs().add(run.clone(), period, call);
+            }
             runs.push(run);
         }
         if self.load.runs().ranges.len() > RANGES_MAX {
@@ -117,6 +141,11 @@ impl Commit<'_> {
     /// Writes a result, and nulls for the other keys of the run before it and of the run that it replaces. Returns the
     /// number of these keys.
     async fn write_run(&mut self, end: i64, period: i64) -> Result<u64, Error> {
+        let mut stored = self.stored(end).await?;
+        self.stored_rows = KeySet::new(self.query);
+        while let Some(batch) = stored.try_next().await? {
+            self.stored_rows.add_hashes(row_hashes(self.view, &self.of_run(features_of(self.view, &batch)?, end)?))?;
+        }
         let (mut keys, mut rows) = (KeySet::new(self.query), self.rows(end).await?);
         while let Some(batch) = rows.try_next().await? {
             keys.add(self.view, &batch)?;
@@ -155,11 +184,20 @@ impl Commit<'_> {
     }
 
     async fn write(&mut self, features: Vec<ArrayRef>, end: i64) -> Result<(), Error> {
-        let event_times = vec![EventTime::from_parts(self.view.as_scheduled()?.due_at(end), 0)?; features[0].len()];
-        if !event_times.is_empty() {
-            self.load.write(&LoadRows { features, event_times }).await?;
+        let mut rows = self.of_run(features, end)?;
+        if !self.stored_rows.is_empty() {
+            let is_new = row_hashes(self.view, &rows).into_iter().map(|hash| Some(!self.stored_rows.contains(hash)));
+            rows = only(&rows, &is_new.collect())?;
+        }
+        if !rows.event_times.is_empty() {
+            self.written_rows += self.load.write(&rows).await?.len();
         }
         Ok(())
+    }
+
+    fn of_run(&self, features: Vec<ArrayRef>, end: i64) -> Result<LoadRows, Error> {
+        let event_times = vec![EventTime::from_parts(self.view.as_scheduled()?.due_at(end), 0)?; features[0].len()];
+        Ok(LoadRows { features, event_times })
     }
 
     fn result(&self, end: i64) -> Option<&RunResult> {

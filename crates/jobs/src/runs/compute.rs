@@ -20,6 +20,7 @@ use granary_types::{ApiError, ErrorKind, EventTime, FeatureGroup};
 use xxhash_rust::xxh3::xxh3_128;
 
 use crate::load::check::{InvalidRows, RowChecker};
+use crate::purged_records::PurgeTimes;
 use crate::{Context, Error};
 
 /// A query may always take this long, and otherwise as long as its period.
@@ -38,7 +39,7 @@ pub(super) struct RunResult {
     pub(super) rows: SpooledRows,
 }
 
-/// Hashes of record identifiers, within the memory of queries.
+/// Hashes of record identifiers or of rows, within the memory of queries.
 pub(super) struct KeySet {
     hashes: HashSet<u128, ahash::RandomState>,
     memory: MemoryReservation,
@@ -51,17 +52,34 @@ impl KeySet {
 
     /// Adds the keys of some rows of a view. Returns for each row whether its key is new.
     pub(super) fn add(&mut self, view: &FeatureGroup, rows: &RecordBatch) -> Result<BooleanArray, Error> {
+        self.reserve(rows.num_rows())?;
+        let keys = identifier_texts(rows.column(view.schema.index_of(view.record_identifier)))?;
+        Ok(keys.iter().map(|key| Some(self.hashes.insert(xxh3_128(key?.as_bytes())))).collect())
+    }
+
+    /// Adds the hashes of whole rows.
+    pub(super) fn add_hashes(&mut self, hashes: Vec<u128>) -> Result<(), Error> {
+        self.reserve(hashes.len())?;
+        self.hashes.extend(hashes);
+        Ok(())
+    }
+
+    pub(super) fn is_empty(&self) -> bool {
+        self.hashes.is_empty()
+    }
+
+    pub(super) fn contains(&self, hash: u128) -> bool {
+        self.hashes.contains(&hash)
+    }
+
+    fn reserve(&mut self, more: usize) -> Result<(), ApiError> {
         let full = |_| {
             ApiError::new(
                 ErrorKind::Overloaded,
                 "the run has too many keys for the free memory: raise query.memory_limit",
             )
         };
-        self.memory
-            .try_resize((self.hashes.len() + rows.num_rows()).saturating_sub(UNCOUNTED_KEYS) * KEY_BYTES)
-            .map_err(full)?;
-        let keys = identifier_texts(rows.column(view.schema.index_of(view.record_identifier)))?;
-        Ok(keys.iter().map(|key| Some(self.hashes.insert(xxh3_128(key?.as_bytes())))).collect())
+        self.memory.try_resize((self.hashes.len() + more).saturating_sub(UNCOUNTED_KEYS) * KEY_BYTES).map_err(full)
     }
 }
 
@@ -69,7 +87,7 @@ impl KeySet {
 pub(super) async fn compute(
     context: &Context,
     view: &Arc<FeatureGroup>,
-    queries: &RunQueries,
+    (queries, purges): (&RunQueries, &PurgeTimes),
     mut run: PastRun,
 ) -> Result<RunResult, Error> {
     let (began, limit) = (
@@ -77,7 +95,9 @@ pub(super) async fn compute(
         TIME_LIMIT_MIN.max(Duration::from_secs(view.as_scheduled()?.period_seconds.into())),
     );
     (run.started_at_ms, run.input_versions) = (context.runtime.now_millis(), queries.input_versions().await);
-    let error = match tokio::time::timeout(limit, spool_when_memory_is_free(context, view, queries, &mut run)).await {
+    let error = match tokio::time::timeout(limit, spool_when_memory_is_free(context, view, (queries, purges), &mut run))
+        .await
+    {
         Ok(Ok(rows)) => {
             return Ok(RunResult { run: PastRun { duration_ms: began.elapsed().as_millis() as u64, ..run }, rows });
         }
@@ -98,14 +118,14 @@ pub(super) async fn compute(
 async fn spool_when_memory_is_free(
     context: &Context,
     view: &Arc<FeatureGroup>,
-    queries: &RunQueries,
+    inputs: (&RunQueries, &PurgeTimes),
     run: &mut PastRun,
 ) -> Result<SpooledRows, Error> {
     let (runtime, mut backoff) = (&context.runtime, Backoff::new(Duration::from_millis(200), Duration::from_secs(20)));
     let deadline = runtime.instant() + MEMORY_WAIT;
     loop {
         (run.rows, run.rows_without_key) = (0, 0);
-        match spool_result(context, view, queries, run).await {
+        match spool_result(context, view, inputs, run).await {
             Err(Error::Refused(error)) if error.kind == ErrorKind::Overloaded && runtime.instant() < deadline => {}
             result => return result,
         }
@@ -116,7 +136,7 @@ async fn spool_when_memory_is_free(
 async fn spool_result(
     context: &Context,
     view: &Arc<FeatureGroup>,
-    queries: &RunQueries,
+    (queries, purges): (&RunQueries, &PurgeTimes),
     run: &mut PastRun,
 ) -> Result<SpooledRows, Error> {
     let (now_us, ahead_max) = (context.runtime.now_micros(), context.warehouse.settings().event_time_ahead_max);
@@ -143,7 +163,14 @@ async fn spool_result(
             let advice = "the result has several rows for one key, so aggregate them, or read latest(group)";
             return Err(ApiError::invalid(format!("{advice}: key={:?}", keys.value(row))).into());
         }
-        spool.write(&rows)?;
+        let (identifiers, times) =
+            (rows.column(view.schema.index_of(view.record_identifier)), checked.event_times.iter());
+        let is_kept = |(row, time): (usize, &EventTime)| {
+            Some(
+                purges.is_empty() || !scalar_at(identifiers, row).is_some_and(|key| purges.has_purge_after(key, *time)),
+            )
+        };
+        spool.write(&filter_record_batch(&rows, &times.enumerate().map(is_kept).collect())?)?;
     }
     Ok(spool.finish()?)
 }

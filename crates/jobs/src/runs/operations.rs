@@ -1,4 +1,4 @@
-//! The job that makes the runs which are due, and the backfill, which makes the runs of a past period. Both can be
+//! The job that makes the runs which are due or stale, and the backfill, which makes the runs of a past period. Both can be
 //! repeated.
 
 use std::collections::BTreeSet;
@@ -19,6 +19,7 @@ use serde_json::json;
 
 use super::Runs;
 use super::compute::compute;
+use super::status::Status;
 use crate::Error;
 use crate::job::RunningJob;
 use crate::operation::{Operation, work};
@@ -34,6 +35,7 @@ const BACKFILL_RUNS_MAX: i64 = 100_000;
 enum Purpose {
     Due,
     Backfill,
+    /// A backfill that replaces runs, or runs that are stale.
     Replace,
 }
 
@@ -46,7 +48,7 @@ struct Attempt<'a> {
 }
 
 impl Runs {
-    /// Makes one batch of the runs that are due, so that other views get their turns, and publishes the view.
+    /// Makes one batch of the runs that are due and one of the stale runs, so that other views get their turns, and publishes the view.
     pub(crate) fn due_runs(self: Arc<Self>, view: Arc<FeatureGroup>) -> Operation {
         let (request, groups) = (Request::Run(view.reference()), self.with_inputs(&view));
         let work = work(move |job| async move {
@@ -67,6 +69,13 @@ impl Runs {
             Ok(Outcome::Runs(attempt.outcome))
         });
         Operation { request, groups, action: Action::WriteHistory, details: json!({}), work }
+    }
+
+    /// Makes and publishes all stale runs of a view, for a purge.
+    pub(crate) async fn follow_inputs(&self, job: &RunningJob, view: &Arc<FeatureGroup>) -> Result<(), Error> {
+        let mut attempt = Attempt { runs: self, job, outcome: RunsResponse::default() };
+        while attempt.make_stale(view).await? {}
+        attempt.publish(view, &self.status(view).await?).await
     }
 
     pub(crate) async fn backfill(
@@ -114,11 +123,39 @@ impl Attempt<'_> {
         let ends = batch_of(&status.log, status.schedule.period(), status.next..=status.possible);
         job.counted_step("make the runs", ends.len(), "runs");
         let made = job.unless_stopped(self.make_batch(view, &ends, Purpose::Due)).await;
-        let log = runs.context.query.run_log(view).await?;
-        if status.may_publish(&log) && (log.unpublished.is_some() || !status.is_ready) {
-            Box::pin(runs.publish(job, view)).await?;
+        self.publish(view, &status).await?;
+        if made?.is_some_and(|end| end < status.possible) {
+            return Ok(());
         }
+        let made = job.unless_stopped(Box::pin(self.make_stale(view))).await;
+        self.publish(view, &runs.status(view).await?).await?;
         made.map(drop)
+    }
+
+    async fn publish(&self, view: &Arc<FeatureGroup>, status: &Status) -> Result<(), Error> {
+        let (context, log) = (&self.runs.context, self.runs.context.query.run_log(view).await?);
+        let is_ready = status.is_ready || context.catalog.borrow().group_by_id(view.id).is_some_and(|it| it.is_ready());
+        if status.may_publish(&log) && (log.unpublished.is_some() || !is_ready) {
+            Box::pin(self.runs.publish(self.job, view)).await?;
+        }
+        Ok(())
+    }
+
+    /// Makes one batch of the stale runs, the newest first, because models read that run. Returns whether stale runs are left.
+    async fn make_stale(&mut self, view: &Arc<FeatureGroup>) -> Result<bool, Error> {
+        let (query, job) = (&self.runs.context.query, self.job);
+        let (log, queries) = (query.run_log(view).await?, query.run_queries(view).await?);
+        let changes = queries.changes(&log).await?;
+        if changes.is_empty() && log.stale.is_empty() {
+            return Ok(false);
+        }
+        let stale = queries.stale_runs(view, &log, &changes).await?;
+        let ends: Vec<_> = stale.into_iter().rev().take(BATCH_RUNS_MAX).collect();
+        job.counted_step("make the stale runs", ends.len(), "runs");
+        if self.make_batch(view, &ends, Purpose::Replace).await?.is_none() {
+            self.runs.commit(job, view, (&queries, &[]), true).await?;
+        }
+        Ok(!query.run_log(view).await?.stale.is_empty())
     }
 
     /// Leaves the runs after the view's newest run, and all publishing, to the scheduler.
@@ -168,11 +205,11 @@ impl Attempt<'_> {
             self.prepare_inputs(view, ends).await?;
             let (context, job, is_own) = (&self.runs.context, self.job, view.id == self.job.groups[0].id);
             let (queries, deadline) = (context.query.run_queries(view).await?, context.runtime.instant() + BATCH_TIME);
-            let (mut results, mut failure) = (Vec::new(), Ok(()));
+            let (purges, mut results, mut failure) = (context.purge_times(view).await?, Vec::new(), Ok(()));
             for &end in ends {
                 let run =
                     PastRun { end, job: job.id.clone(), is_backfill: purpose != Purpose::Due, ..PastRun::default() };
-                failure = compute(context, view, &queries, run).await.map(|result| results.push(result));
+                failure = compute(context, view, (&queries, &purges), run).await.map(|result| results.push(result));
                 job.advance(usize::from(is_own && failure.is_ok()));
                 if failure.is_err() || context.runtime.instant() >= deadline {
                     break;
@@ -180,8 +217,9 @@ impl Attempt<'_> {
             }
             // The error of a run may quote a record that was purged meanwhile.
             job.check_no_purge().await?;
+            results.sort_unstable_by_key(|result| result.run.end);
             if !results.is_empty() {
-                let committed = self.runs.commit(job, view, &results, purpose == Purpose::Replace).await?;
+                let committed = self.runs.commit(job, view, (&queries, &results), purpose == Purpose::Replace).await?;
                 for run in committed.iter().filter(|_| is_own) {
                     self.outcome = RunsResponse { runs: self.outcome.runs + 1, rows: self.outcome.rows + run.rows };
                 }

@@ -11,7 +11,7 @@ use arrow::datatypes::TimestampMicrosecondType;
 use futures::TryStreamExt;
 use granary_auth::Caller;
 use granary_placement::SLOT_COUNT;
-use granary_proto::v1::{LoadOptions, LoadResponse};
+use granary_proto::v1::LoadResponse;
 use granary_types::schedule::PERIOD_END;
 use granary_types::{ApiError, ErrorKind, EventTime, FeatureGroup, WriteStamp};
 
@@ -26,13 +26,16 @@ impl Runs {
     pub(super) async fn publish(&self, job: &RunningJob, view: &Arc<FeatureGroup>) -> Result<(), Error> {
         let (context, router) = (&self.context, self.context.router.for_caller(Caller::trusted()));
         job.begin_writes(LoadResponse::default()).await?;
-        // Each job stores its decision first, so at least one of two jobs sees the other.
-        if job.store.run_jobs(view).await?.iter().any(|(id, has_decision)| *has_decision && *id != job.id) {
+        // Each job stores its decision first, so at least one of two jobs sees the other. While a purge runs, all
+        // other jobs fail after their decision.
+        if !job.is_purge()
+            && job.store.run_jobs(view).await?.iter().any(|(id, has_decision)| *has_decision && *id != job.id)
+        {
             return Err(ApiError::new(ErrorKind::Conflict, "another job is publishing the runs").into());
         }
         let log = context.query.run_log(view).await?;
         if let Some((unpublished, last)) = log.unpublished.zip(log.last()) {
-            let writer = BulkWriter::new(context, job, &LoadOptions::default());
+            let writer = BulkWriter::for_view(context, job, view);
             let rows = self
                 .newest_rows(job, view, unpublished.first_end..=last, *writer.valid_stamps().await?.start())
                 .await?;

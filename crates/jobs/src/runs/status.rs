@@ -1,4 +1,4 @@
-//! Which runs of a scheduled view are due, and why they are not served yet.
+//! Which runs of a scheduled view are due or stale, and why they are not served yet.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -8,6 +8,7 @@ use futures::future::BoxFuture;
 use granary_auth::{Action, Caller};
 use granary_offline_store::{PastRun, RunLog};
 use granary_proto::v1::{ListViewRunsRequest, ListViewRunsResponse, RunRange, ViewRun};
+use granary_query::InputChanges;
 use granary_runtime::Backoff;
 use granary_types::schedule::ScheduledView;
 use granary_types::{Error, ErrorKind, FeatureGroup};
@@ -34,13 +35,35 @@ pub(crate) struct Status {
     first_served: i64,
     /// A view that lacks a run for the last run that is due.
     waits_for: Option<String>,
+    /// `None` if an input cannot be read, so that a job reports why.
+    changes: Option<InputChanges>,
 }
 
 impl Status {
-    /// Whether a job could do something.
+    /// Whether a job should do something now. Late writes wait for the next run, since they may come all the time.
     pub(crate) fn has_work(&self) -> bool {
-        self.next <= self.possible
+        self.is_due()
+            || !self.log.stale.is_empty()
+            || self.changes.as_ref().is_none_or(|changes| changes.has_jobs)
             || (self.may_publish(&self.log) && (self.log.unpublished.is_some() || !self.is_ready))
+    }
+
+    pub(crate) fn is_due(&self) -> bool {
+        self.next <= self.possible
+    }
+
+    /// Whether an input has changed in a way that the runs may not have followed.
+    pub(crate) fn has_changes(&self) -> bool {
+        self.changes.as_ref().is_none_or(|changes| !changes.is_empty())
+    }
+
+    /// Whether the runs have followed their inputs, at least up to the changes of an earlier status.
+    fn has_followed(&self, earlier: &Self) -> bool {
+        let has_passed = |changes: &InputChanges| {
+            let mut positions = changes.positions.iter();
+            positions.all(|(id, goal)| self.log.inputs.get(id).is_some_and(|it| it.version >= goal.version))
+        };
+        self.log.stale.is_empty() && (!self.has_changes() || earlier.changes.as_ref().is_some_and(has_passed))
     }
 
     /// A new version is published only when it has caught up.
@@ -89,7 +112,11 @@ impl Runs {
                 }
             }
             let is_ready = catalog.group_by_id(view.id).is_some_and(|it| it.is_ready());
-            Ok(Status { schedule, now_ms, log, is_ready, next, possible, first_served, waits_for })
+            let changes = match log.last() {
+                Some(_) => async { context.query.run_queries(view).await?.changes(&log).await }.await.ok(),
+                None => Some(InputChanges::default()),
+            };
+            Ok(Status { schedule, now_ms, log, is_ready, next, possible, first_served, waits_for, changes })
         })
     }
 
@@ -140,6 +167,7 @@ impl Runs {
                 (true, Some(job), _) => ("failing", failure(&store, caller, &view, &job).await?.message),
                 (true, None, _) => ("due", String::new()),
                 (false, _, Some(other)) => ("waiting", format!("for a run of {other}")),
+                (false, _, None) if status.has_changes() => ("waiting", "with late events for its next run".to_owned()),
                 (false, _, None) => ("up to date", String::new()),
             };
             let (Status { schedule, log, next, .. }, shows_rows) =
@@ -161,7 +189,7 @@ impl Runs {
         })
     }
 
-    /// Returns when the runs that are due are served.
+    /// Returns when the runs that are due are served, and all runs have followed the writes that were acknowledged before.
     ///
     /// # Errors
     /// The error of an attempt that fails from now on, of this view or of a view that it reads.
@@ -181,12 +209,23 @@ impl Runs {
             }
             let (due, deadline) =
                 (view.as_scheduled()?.last_due(self.clock.now_ms(&self.context).await?), runtime.instant() + WAIT_MAX);
-            let mut backoff = Backoff::new(Duration::from_millis(50), Duration::from_secs(1));
+            for input in view.inputs().iter().filter(|input| watched.iter().all(|(view, _)| view.id != input.group)) {
+                self.context.query.wait_until_flushed(input.group).await?;
+            }
+            // An input is older than its readers.
+            watched.sort_unstable_by_key(|(view, _)| view.id);
+            let (mut backoff, mut unfinished) =
+                (Backoff::new(Duration::from_millis(50), Duration::from_secs(1)), &watched[..]);
+            let mut first_status = None;
             while runtime.instant() < deadline {
-                let status = self.status(view).await?;
-                if status.is_ready && status.unserved() > due {
-                    return Ok(());
+                let Some(((next, _), later)) = unfinished.split_first() else { return Ok(()) };
+                let status = self.status(next).await?;
+                let is_served = next.id != view.id || status.is_ready && status.unserved() > due;
+                if is_served && status.has_followed(first_status.as_ref().unwrap_or(&status)) {
+                    (unfinished, first_status) = (later, None);
+                    continue;
                 }
+                first_status.get_or_insert(status);
                 for (view, earlier) in &watched {
                     if let Some(job) = store.failed_run(view).await?.filter(|job| !earlier.contains(job)) {
                         return Err(failure(&store, caller, view, &job).await?);

@@ -289,6 +289,10 @@ impl SourceTable for Table {
         })
     }
 
+    fn loaded_events<'a>(&'a self, _: i64, _: u64, _: Visitor<'a>) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async { Ok(false) })
+    }
+
     fn rewritten_events<'a>(&'a self, _: i64, _: &'a Offsets, _: Visitor<'a>) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move { Ok(()) })
     }

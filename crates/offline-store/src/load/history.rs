@@ -31,6 +31,8 @@ const RANDOM_BITS: u32 = 30;
 const RUN_LOADS_MAX: usize = 32;
 /// The most online loads whose stages are kept after their files are forgotten.
 const OLDER_LOADS_MAX: usize = 10_000;
+/// Beyond so many erasures, the oldest two are combined.
+const ERASURES_MAX: usize = 100;
 
 /// The most recent loads of a table.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
@@ -43,6 +45,9 @@ pub struct LoadHistory {
     pub older_loads: Vec<PastLoad>,
     /// Stages up to this stamp may be missing.
     pub stages_forgotten_until: Option<i64>,
+    /// The erasures that have found rows, the oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub(crate) erasures: Vec<PastErasure>,
     /// Empty unless the table is that of a scheduled view.
     #[serde(default, skip_serializing_if = "RunLog::is_empty")]
     pub runs: RunLog,
@@ -86,6 +91,17 @@ pub struct PastLoad {
     pub last_erasure: Option<u64>,
     /// A random number of the call that has committed the load.
     pub call: u64,
+    /// The first document of the load history that has had the load, counted from 1. 0 for a load of version 0.1.0.
+    #[serde(default)]
+    pub document: i64,
+}
+
+/// The rows that one or more erasures have found.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub(crate) struct PastErasure {
+    /// As [`PastLoad::document`].
+    pub(crate) document: i64,
+    pub(crate) event_times_us: Range<i64>,
 }
 
 /// A point in the progress of a load, which fills the online store in the order of slots.
@@ -191,6 +207,24 @@ impl LoadHistory {
         later
     }
 
+    /// The count of the document that will follow this document.
+    pub(super) fn next_document(&self) -> i64 {
+        (self.number >> RANDOM_BITS) + 1
+    }
+
+    /// Adds an erasure, unless it is there since the document `after`. Returns whether it was added.
+    pub(crate) fn add_erasure(&mut self, event_times_us: &Range<i64>, after: i64) -> bool {
+        if self.erasures.iter().any(|it| it.document > after && it.event_times_us == *event_times_us) {
+            return false;
+        }
+        self.erasures.push(PastErasure { document: self.next_document(), event_times_us: event_times_us.clone() });
+        if self.erasures.len() > ERASURES_MAX {
+            let (oldest, next) = (self.erasures.remove(0).event_times_us, &mut self.erasures[0].event_times_us);
+            *next = next.start.min(oldest.start)..next.end.max(oldest.end);
+        }
+        true
+    }
+
     /// Adds a load, and forgets the oldest loads while there are too many files.
     pub(super) fn push(&mut self, load: PastLoad) {
         self.loads.push(load);
@@ -293,6 +327,11 @@ impl OfflineTable {
         Ok((number != 0).then(|| path_of(number)))
     }
 
+    /// How many documents the load history has had up to the loaded version.
+    pub(crate) async fn load_documents(&self) -> Result<i64, Error> {
+        Ok(self.load_history_number().await? >> RANDOM_BITS)
+    }
+
     /// The number of the loaded version's document.
     async fn load_history_number(&self) -> Result<i64, Error> {
         Ok(self.transaction_version(TRANSACTION).await?.unwrap_or(0))
@@ -303,7 +342,7 @@ impl OfflineTable {
     pub(crate) async fn commit_with_history(&mut self, history: LoadHistory, actions: &[Action]) -> Result<(), Error> {
         let (base, erasure) = (history.number, self.last_erasure().await?);
         let random = self.warehouse.runtime().random_id() as i64 & ((1 << RANDOM_BITS) - 1);
-        let number = ((base >> RANDOM_BITS) + 1) << RANDOM_BITS | random;
+        let number = history.next_document() << RANDOM_BITS | random;
         let json = run_blocking(move || Ok(serde_json::to_vec(&history).expect("a history is JSON"))).await?;
         self.delta.object_store().put(&path_of(number), json.into()).await?;
         let attempts = self.warehouse.settings().commit_attempts_max;
@@ -363,6 +402,7 @@ pub(super) mod tests {
             fingerprint: None,
             last_erasure: None,
             call: 0,
+            document: 0,
         }
     }
 

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use serde::{Deserialize, Serialize};
 
+use crate::FeedPosition;
 use crate::schema::NOT_SERVED;
 
 /// The runs of one version of a scheduled view.
@@ -18,6 +19,15 @@ pub struct RunLog {
     pub recent: VecDeque<PastRun>,
     /// Set while the online store may lack rows.
     pub unpublished: Option<Unpublished>,
+    /// By the id of each input: the runs that are not stale have followed at least the changes up to this position.
+    #[serde(default)]
+    pub inputs: BTreeMap<u32, FeedPosition>,
+    /// The ends of the runs that must be made again, because their inputs have changed.
+    #[serde(default)]
+    pub stale: BTreeSet<i64>,
+    /// Set while the rows from this event time on that runs have replaced may have values of purged records.
+    #[serde(default)]
+    pub erased_from_us: Option<i64>,
     /// When the online store has caught up, the last [`Self::PUBLICATIONS_MAX`] times, ascending, in milliseconds.
     /// Each has the number of the last document of the load history without it.
     published_at_ms: VecDeque<(u64, i64)>,
@@ -107,6 +117,11 @@ impl RunLog {
         self.range_from(end).is_some_and(|(first, _)| first <= end)
     }
 
+    /// The ends of all runs, ascending.
+    pub fn ends(&self, period: i64) -> impl Iterator<Item = i64> + '_ {
+        self.ranges.iter().flat_map(move |&(first, last)| (first..=last).step_by(period as usize))
+    }
+
     /// The first end from `end` on whose run the table does not have.
     pub fn next_missing(&self, end: i64, period: i64) -> i64 {
         self.range_from(end).filter(|(first, _)| *first <= end).map_or(end, |(_, last)| last + period)
@@ -153,6 +168,11 @@ impl RunLog {
         self.ranges.retain(|(first, last)| first <= last);
         self.recent = before.recent.iter().filter(|run| !is_later(run) && self.contains(run.end)).cloned().collect();
         self.published_at_ms.retain(|(ms, _)| *ms <= time_ms);
+        self.stale = before.stale.iter().copied().filter(|end| self.contains(*end)).collect();
+        if rows.removed.iter().any(|end| self.contains(*end)) {
+            // A run has lost the rows with which it had followed its inputs.
+            self.inputs.clear();
+        }
         if *self != before {
             self.unpublished = self.first_in_doubt(rows).map(|first_end| Unpublished { first_end, call: 0 });
         }

@@ -129,6 +129,7 @@ impl OfflineTable {
             Transaction::new(offset.stream, version)
         });
         let mut actions: Vec<Action> = files.iter().map(|file| Action::Add(file.to_add())).collect();
+        crate::feed::tag_new_files(&mut actions, self.followed_version() + 1);
         // A flush that was followed has recorded these.
         if self.last_flush.is_none() {
             actions.extend(self.other_writer_actions(&actions).await?);

@@ -139,7 +139,7 @@ impl OfflineTable {
         if files.is_empty() {
             return Ok(());
         }
-        for pinned in self.pins().await?.into_values().flatten() {
+        for pinned in self.pinned_versions().await? {
             let needed = checkpoints.range(..=pinned).next_back().copied().unwrap_or(0)..=pinned;
             files.retain(|file| !needed.contains(&file.version));
         }

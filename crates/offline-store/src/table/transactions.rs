@@ -3,7 +3,7 @@
 //! delta-rs searches the log once for each transaction, which would be once for each shard. Here one pass reads them
 //! all, and afterwards only new commits are read.
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use arrow::array::{Array, AsArray, RecordBatch};
@@ -37,6 +37,12 @@ impl Transactions {
     /// The version of an application's transaction.
     pub(crate) fn get(&self, application: &str) -> Option<i64> {
         self.by_application.get(application).copied()
+    }
+
+    /// The offset of each stream.
+    pub(crate) fn offsets(&self) -> BTreeMap<String, i64> {
+        let streams = self.by_application.iter().filter(|(application, _)| !application.starts_with("granary."));
+        streams.map(|(stream, offset)| (stream.clone(), *offset)).collect()
     }
 }
 

@@ -35,7 +35,7 @@ async fn checkpoints_must_be_written_although_each_commit_has_a_new_handle() {
 }
 
 #[tokio::test]
-async fn a_pin_must_keep_only_the_part_of_the_log_that_its_version_needs() {
+async fn a_pin_of_the_first_release_must_keep_only_the_part_of_the_log_that_its_version_needs() {
     let (warehouse, time) = warehouse_with(Settings { checkpoint_interval: 3, ..Settings::default() }).await;
     let mut table = warehouse.table(&group()).await.expect("a table");
     let (mut idle, mut time_of_5) = (table.clone(), 0);
@@ -44,7 +44,8 @@ async fn a_pin_must_keep_only_the_part_of_the_log_that_its_version_needs() {
         table.refresh().await.expect("the newest version");
         match version {
             4 => {
-                table.pin("set", &[4]).await.expect("pinned");
+                let pin = object_store::path::Path::from("_granary/pins/set.json");
+                table.delta().object_store().put(&pin, "[4]".into()).await.expect("pinned");
                 idle = table.clone();
             }
             5 => time_of_5 = table.versions(AsOf::Version(5), 1).await.expect("listed")[0].committed_at_micros,

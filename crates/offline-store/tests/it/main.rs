@@ -11,7 +11,6 @@ mod import_stamps;
 mod log;
 mod optimize;
 mod owner;
-mod pins;
 mod removed_files;
 mod restore;
 mod support;

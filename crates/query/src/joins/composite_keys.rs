@@ -37,7 +37,7 @@ impl CompositeKey {
         format!("granary_key{:?}", self.0)
     }
 
-    fn identifiers(&self, rows: &RecordBatch) -> Result<ArrayRef, Error> {
+    pub(super) fn identifiers(&self, rows: &RecordBatch) -> Result<ArrayRef, Error> {
         let part = |(name, kind): &(String, DataType)| {
             to_identifiers(name, rows.column(column_index("the spine", rows.schema_ref(), name)?), kind)
         };

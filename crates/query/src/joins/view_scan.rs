@@ -22,7 +22,7 @@ use futures::stream::BoxStream;
 use futures::{StreamExt, TryStreamExt};
 use granary_offline_store::{OfflineTable, STREAM};
 use granary_types::computed::WindowView;
-use granary_types::{ApiError, ErrorKind, FeatureGroup};
+use granary_types::{ApiError, ErrorKind, Feature, FeatureGroup};
 use granary_views::{Offsets, TableEvent, is_after};
 use granary_windows::{EventOrder, Layout, record_hash};
 use xxhash_rust::xxh3::xxh3_64_with_seed;
@@ -192,20 +192,28 @@ impl ViewScan {
         })
     }
 
-    /// Visits all that the events from a time on are or were, for those of some records that have patches.
-    pub(super) fn visit_patched<'a>(
+    /// Visits all that the events of some records are or were: those in a period, which is in microseconds, and for records with
+    /// patches all from `patched_from_us` on.
+    pub(super) fn visit_versions<'a>(
         &'a self,
-        from: i64,
-        records: Records,
+        (records, identifier): (Records, &'a Feature),
+        micros: Range<i64>,
+        patched_from_us: i64,
         visit: Visit<'a>,
     ) -> BoxFuture<'a, Result<(), Error>> {
         Box::pin(async move {
-            let Some(patched) = &self.patched else { return Ok(()) };
-            let part = Part { micros: from.div_euclid(1_000)..i64::MAX / 1_000, share: 0, shares: 1 };
-            let versions = self.of_table(patched.corrections(part.micros.start, i64::MAX, false).of_records(records));
-            let mut batches = versions.scan(&part, self.event_columns(Wanted::Events), Decoder::events).await?;
-            while let Some(batch) = batches.try_next().await? {
-                batch.rows().filter_map(|(_, event)| event).try_for_each(|event| visit(event, &ALWAYS))?;
+            let rows = self.session.read(Arc::clone(&self.rows))?.filter(records.contain(identifier))?.into_view();
+            let stored = (Self { rows, patched: None, ..self.clone() }, micros);
+            let corrected = self.patched.as_ref().map(|patched| {
+                let versions = patched.corrections(patched_from_us, i64::MAX, false).of_records(records);
+                (self.of_table(versions), patched_from_us..i64::MAX / 1_000)
+            });
+            for (table, micros) in [stored].into_iter().chain(corrected).filter(|(_, micros)| !micros.is_empty()) {
+                let part = Part { micros, share: 0, shares: 1 };
+                let mut batches = table.scan(&part, self.event_columns(Wanted::Events), Decoder::events).await?;
+                while let Some(batch) = batches.try_next().await? {
+                    batch.rows().filter_map(|(_, event)| event).try_for_each(|event| visit(event, &ALWAYS))?;
+                }
             }
             Ok(())
         })

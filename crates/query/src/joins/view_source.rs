@@ -7,10 +7,11 @@ use std::sync::Arc;
 use arrow::array::AsArray;
 use arrow::datatypes::TimestampMicrosecondType;
 use datafusion::functions_aggregate::expr_fn::{max, min};
-use datafusion::prelude::{DataFrame, ident};
+use datafusion::prelude::{DataFrame, ident, lit};
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
 use granary_offline_store::{OfflineTable, STREAM};
+use granary_types::computed::WindowView;
 use granary_types::{ApiError, FeatureGroup};
 use granary_views::{Offsets, SourceTable, TableEvent, TableState, Visitor, is_after};
 use granary_windows::{DAY, MINUTE};
@@ -18,7 +19,7 @@ use parking_lot::Mutex;
 
 use super::environment::JoinEnvironment;
 use super::provenance::{EVENT_TIME, SEQUENCE};
-use super::view_scan::{ViewScan, Wanted, patched_table};
+use super::view_scan::{Streams, ViewScan, Wanted, patched_table};
 use crate::error::Error;
 use crate::sql::Session;
 use crate::tables::open_tables::Scannable;
@@ -29,6 +30,8 @@ const PERIODS_MAX: usize = 8;
 
 /// The most minutes with new rows that are told apart.
 const MINUTES_MAX: usize = 1 << 18;
+/// After loads of more rows, all entities are rebuilt.
+const LOADED_ROWS_MAX: u64 = 200_000;
 
 /// The files of a table at some offsets. None of them has a later event, so the next repair need not search them for
 /// new rows.
@@ -135,10 +138,77 @@ impl ViewTable {
         }
         let Some(patched) = &self.scan.patched else { return Ok(()) };
         // Any new row of a record can change which put its patches correct.
-        let identifiers = files.select([ident(&patched.group.record_identifier_feature().name)])?;
-        let records = Records::collect(identifiers.execute_stream().await?).await?;
-        self.scan.visit_patched(from, records, &mut |event, _| Ok(visit(event)?)).await
+        self.visit_records(&patched.group, files, 0..0, from, visit).await
     }
+
+    async fn visit_loaded(&self, from: i64, fingerprint: u64, visit: Visitor<'_>) -> Result<bool, Error> {
+        let Some(table) = &self.opened.table else { return Ok(false) };
+        let loads = table.loads_since(fingerprint).await?;
+        let Some(loads) = loads.filter(|it| it.iter().map(|load| load.rows).sum::<u64>() <= LOADED_ROWS_MAX) else {
+            return Ok(false);
+        };
+        let first_write_us = loads.iter().filter(|load| load.rows > 0).map(|load| load.write_times_us.start).min();
+        let files = first_write_us.map_or(Ok(Vec::new()), |time| table.files_since(time))?;
+        if files.is_empty() {
+            return Ok(true);
+        }
+        let is_loaded = ident(STREAM).in_list(loads.iter().map(|load| lit(load.stream())).collect(), false);
+        let rows = self.session.read(self.session.files(table, &files).await?)?.filter(is_loaded)?;
+        if let Some((first, last)) = time_range(rows.clone()).await? {
+            let micros = first.max(from).div_euclid(1_000)..last.div_euclid(1_000) + 1;
+            self.visit_records(table.group(), rows, micros, from, visit).await?;
+        }
+        Ok(true)
+    }
+
+    /// [`ViewScan::visit_versions`] for the records of some rows.
+    async fn visit_records(
+        &self,
+        source: &FeatureGroup,
+        rows: DataFrame,
+        micros: Range<i64>,
+        from: i64,
+        visit: Visitor<'_>,
+    ) -> Result<(), Error> {
+        let identifier = source.record_identifier_feature();
+        let records = Records::collect(rows.select([ident(&identifier.name)])?.execute_stream().await?).await?;
+        let mut visit = |event: TableEvent<'_>, _: &Range<i64>| Ok(visit(event)?);
+        self.scan.visit_versions((records, identifier), micros, from.div_euclid(1_000), &mut visit).await
+    }
+}
+
+/// Visits all that the events of some records are or were for a view, which may be deleted.
+pub(crate) async fn visit_events_of(
+    environment: &JoinEnvironment,
+    session: &Session,
+    (source, view): (&Arc<FeatureGroup>, &WindowView),
+    records: Records,
+    visit: &mut (dyn FnMut(TableEvent<'_>) + Send),
+) -> Result<(), Error> {
+    let Scannable { provider, table } = session.table(source, None).await?;
+    let patched = patched_table(source, &provider, table.as_ref()).await?;
+    let scan =
+        ViewScan::new(&environment.planner, session, (source, provider, patched), view.clone(), Streams::default())?;
+    let (records, all) = ((records, source.record_identifier_feature()), i64::MIN / 1_000..i64::MAX / 1_000);
+    let mut visit = |event: TableEvent<'_>, _: &Range<i64>| {
+        visit(event);
+        Ok(())
+    };
+    scan.visit_versions(records, all.clone(), all.start, &mut visit).await
+}
+
+/// The event times of the oldest and of the newest row.
+async fn time_range(rows: DataFrame) -> Result<Option<(i64, i64)>, Error> {
+    let batches = rows.aggregate(Vec::new(), vec![min(ident(EVENT_TIME)), max(ident(EVENT_TIME))])?.collect().await?;
+    let bound = |column| {
+        batches
+            .iter()
+            .flat_map(|it| it.column(column).as_primitive::<TimestampMicrosecondType>())
+            .flatten()
+            .next()
+            .map(nanos)
+    };
+    Ok(bound(0).zip(bound(1)))
 }
 
 impl SourceTable for ViewTable {
@@ -147,24 +217,7 @@ impl SourceTable for ViewTable {
     }
 
     fn time_range(&self) -> BoxFuture<'_, Result<Option<(i64, i64)>, ApiError>> {
-        Box::pin(async move {
-            let bounds = async {
-                let rows = self.session.read(Arc::clone(&self.opened.provider))?;
-                Ok::<_, Error>(
-                    rows.aggregate(Vec::new(), vec![min(ident(EVENT_TIME)), max(ident(EVENT_TIME))])?.collect().await?,
-                )
-            };
-            let batches = bounds.await?;
-            let bound = |column| {
-                batches
-                    .iter()
-                    .flat_map(|it| it.column(column).as_primitive::<TimestampMicrosecondType>())
-                    .flatten()
-                    .next()
-                    .map(nanos)
-            };
-            Ok(bound(0).zip(bound(1)))
-        })
+        Box::pin(async move { Ok(time_range(self.session.read(Arc::clone(&self.opened.provider))?).await?) })
     }
 
     fn events<'a>(&'a self, from: i64, visit: Visitor<'a>) -> BoxFuture<'a, Result<(), ApiError>> {
@@ -173,6 +226,15 @@ impl SourceTable for ViewTable {
             Self::check(table).await?;
             Ok(self.visit(from..i64::MAX, Wanted::Events, visit).await?)
         })
+    }
+
+    fn loaded_events<'a>(
+        &'a self,
+        from: i64,
+        fingerprint: u64,
+        visit: Visitor<'a>,
+    ) -> BoxFuture<'a, Result<bool, ApiError>> {
+        Box::pin(async move { Ok(self.visit_loaded(from, fingerprint, visit).await?) })
     }
 
     fn rewritten_events<'a>(

@@ -23,12 +23,12 @@ use granary_views::{Source, SourceTable};
 use super::Inner;
 use super::table_history::TableHistory;
 use super::training_sets::saved::reads_group;
-use crate::Error;
 use crate::joins::{JoinPlan, JoinedGroup, PointInTimeJoinExec, SeenFiles, ViewTable};
 use crate::spool::{Spool, SpooledRows, TemporaryFile};
 use crate::sql::Session;
 use crate::sql::scheduled_runs::{RunQueries, run_log, stored_rows};
 use crate::tables::open_tables::Scannable;
+use crate::{Error, ObsoleteRows};
 
 /// A handle of a query service for jobs. Its calls take no permit, have no deadline, and check no permission unless they
 /// take a caller. All of them return the errors of the object store and of the nodes. Cheap to clone.
@@ -189,9 +189,50 @@ impl QueryHandle {
         Box::pin(async move { self.0.profile_of(group, ProfileOptions::default()).await.map(drop) })
     }
 
-    /// Deletes the labels of the saved training sets that read a group and cannot be rebuilt.
-    pub fn delete_labels_of_lost_sets<'a>(&'a self, group: &'a FeatureGroup) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(self.0.delete_labels_of_lost_sets(group))
+    /// What the table of a scheduled view still has of runs that were made again, from an event time on.
+    pub fn obsolete_rows<'a>(
+        &'a self,
+        view: &'a Arc<FeatureGroup>,
+        from_us: i64,
+    ) -> BoxFuture<'a, Result<ObsoleteRows, Error>> {
+        Box::pin(async move {
+            ObsoleteRows::find(self.trusted_session()?, view, from_us, self.reserve_memory("replaced rows of a view"))
+                .await
+        })
+    }
+
+    /// Tells the saved training sets which records a table is about to lose, for [`Self::erase_in_sets`].
+    pub fn note_erasure<'a>(
+        &'a self,
+        group: &'a Arc<FeatureGroup>,
+        records: &'a [String],
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(self.0.note_erasure(group, records))
+    }
+
+    /// The same for the table of a scheduled view.
+    pub fn note_obsolete_rows<'a>(
+        &'a self,
+        view: &'a FeatureGroup,
+        rows: &'a ObsoleteRows,
+    ) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(self.0.note_obsolete_rows(view, rows))
+    }
+
+    /// Takes all that was noted out of the saved training sets. Returns the names of the sets that are lost by that.
+    pub fn erase_in_sets(&self) -> BoxFuture<'_, Result<Vec<String>, Error>> {
+        Box::pin(self.0.erase_in_sets())
+    }
+
+    /// Takes the rows from the saved training sets that have read a group which is being dropped.
+    pub fn lose_sets_of<'a>(&'a self, group: &'a FeatureGroup) -> BoxFuture<'a, Result<(), Error>> {
+        Box::pin(self.0.lose_sets_of(group))
+    }
+
+    /// Stores the rows of the training sets that version 0.1.0 has saved, and ends when all have their rows.
+    pub fn migrate_sets(&self) -> BoxFuture<'static, ()> {
+        let inner = Arc::clone(&self.0);
+        Box::pin(async move { inner.migrate_sets().await })
     }
 
     /// Erases the queries of the saved training sets that name a record. Returns their number.
@@ -201,7 +242,7 @@ impl QueryHandle {
 
     /// Erases the queries of the saved training sets that read a group. Returns their number.
     pub fn erase_queries_that_read<'a>(&'a self, group: &'a FeatureGroup) -> BoxFuture<'a, Result<u64, Error>> {
-        Box::pin(self.0.erase_queries_of_sets(|set| reads_group(set, group)))
+        Box::pin(self.0.erase_queries_of_sets(|set| reads_group(set, group.id.0)))
     }
 }
 

@@ -3,13 +3,20 @@
 mod audit;
 mod baselines;
 mod document;
+mod erasure;
+mod migration;
+mod rewrite;
+mod rows;
 pub(super) mod saved;
 
 use std::sync::Arc;
 
-use datafusion::physical_plan::ExecutionPlan;
-use futures::TryStreamExt;
+use arrow::array::RecordBatch;
+use arrow::datatypes::SchemaRef;
+use datafusion::physical_plan::{ExecutionPlan, SendableRecordBatchStream};
 use futures::future::BoxFuture;
+use futures::stream::BoxStream;
+use futures::{StreamExt, TryStreamExt};
 use granary_auth::Caller;
 use granary_catalog::CatalogView;
 use granary_proto::v1::training_set_request::Part;
@@ -22,6 +29,7 @@ use granary_types::ApiError;
 use tonic::Streaming;
 
 use self::audit::SetAudit;
+use self::rows::RowWriter;
 use super::{Inner, Outcome, QueryFuture, ResponseSender};
 use crate::Error;
 use crate::joins::{
@@ -42,6 +50,21 @@ pub(super) struct PreparedJoin {
     groups: Vec<JoinedGroup>,
     /// The expressions of the feature service.
     statement: Option<ServiceStatement>,
+}
+
+type Batches = BoxStream<'static, Result<RecordBatch, Error>>;
+
+struct RunningJoin {
+    plan: Arc<JoinPlan>,
+    result: ResultColumns,
+    rows: SendableRecordBatchStream,
+}
+
+/// A set whose rows are being joined.
+struct Saving {
+    set: SavedTrainingSet,
+    samples: Samples,
+    writer: RowWriter,
 }
 
 impl Inner {
@@ -82,16 +105,16 @@ impl Inner {
             let join = self.prepare_join("point_in_time_join", &caller, options, cancellation).await?;
             let spine = join.session.physical_plan(&spine_sql).await?;
             if join.options.save.is_none() {
-                return self.join(join, spine, None, response).await;
+                return self.join(join, spine, response).await;
             }
             trace::current().step("read the labels");
-            // The rows are kept, because the query might return others, or another order, the next time.
+            // The tables that the query reads are known only after it has run.
             let mut rows = join.session.execute(spine)?;
             let mut file = Spool::create(join.session.temporary_file()?, rows.schema())?;
             while let Some(batch) = rows.try_next().await? {
                 file.write(&batch)?;
             }
-            self.join_received(join, &file.finish()?, response).await
+            self.join(join, file.finish()?.scan()?, response).await
         })
     }
 
@@ -128,7 +151,7 @@ impl Inner {
             let join = self.prepare_join("training_set", &caller, options, cancellation).await?;
             trace::current().step("read the labels");
             let labels = self.receive_spine(&mut messages, &join).await?;
-            self.join_received(join, &labels, response).await
+            self.join(join, labels.scan()?, response).await
         })
     }
 
@@ -164,68 +187,94 @@ impl Inner {
         Ok(PreparedJoin { method, caller: caller.for_job()?, session, options, groups, statement })
     }
 
-    pub(super) fn join_received<'a>(
-        &'a self,
-        join: PreparedJoin,
-        labels: &'a SpooledRows,
-        response: ResponseSender,
-    ) -> BoxFuture<'a, Result<Outcome, Error>> {
-        Box::pin(async move { self.join(join, labels.scan()?, Some(labels), response).await })
+    /// Opens the tables, and starts to join them to a spine.
+    async fn start_join(&self, join: PreparedJoin, spine: Arc<dyn ExecutionPlan>) -> Result<RunningJoin, Error> {
+        let PreparedJoin { method, session, options, groups, statement, .. } = join;
+        let mut plan =
+            JoinPlan::open(Arc::clone(&self.joins), session.clone(), method, groups, options.cut_off_column).await?;
+        plan.name_features(&spine.schema());
+        let plan = Arc::new(plan.with_statement(statement)?);
+        let join = Arc::new(PointInTimeJoinExec::of_joined_rows(Arc::clone(&spine), Arc::clone(&plan))?);
+        Ok(RunningJoin { result: ResultColumns::of(&plan, &spine.schema())?, rows: session.execute(join)?, plan })
     }
 
-    /// Joins feature groups to a spine, and sends the rows. Saves the set at the end, with the `received` rows of the spine.
-    fn join<'a>(
-        &'a self,
-        PreparedJoin { method, caller, session, options, groups, statement }: PreparedJoin,
+    /// Joins feature groups to a spine, and sends the rows. If the set has a name, stores the rows too.
+    fn join(
+        &self,
+        join: PreparedJoin,
         spine: Arc<dyn ExecutionPlan>,
-        received: Option<&'a SpooledRows>,
         mut response: ResponseSender,
-    ) -> BoxFuture<'a, Result<Outcome, Error>> {
+    ) -> BoxFuture<'_, Result<Outcome, Error>> {
         Box::pin(async move {
             trace::current().step("open the tables");
-            let (environment, cut_off_column) = (Arc::clone(&self.joins), options.cut_off_column.clone());
-            let label_tables = session.opened_versions().await;
-            let mut plan = JoinPlan::open(environment, session.clone(), method, groups, cut_off_column).await?;
-            plan.name_features(&spine.schema());
-            let plan = Arc::new(plan.with_statement(statement)?);
-            let join = Arc::new(PointInTimeJoinExec::of_joined_rows(Arc::clone(&spine), Arc::clone(&plan))?);
-            let result = ResultColumns::of(&plan, &spine.schema())?;
-            let new_set = self.new_set(&caller, &options, &plan, label_tables)?;
-            let mut samples = new_set.as_ref().map(|_| Samples::new(plan, &spine.schema())).transpose()?;
+            let (method, caller, options, labels) =
+                (join.method, join.caller.clone(), join.options.clone(), spine.schema());
+            let label_tables = join.session.opened_versions().await;
+            let RunningJoin { plan, result, mut rows } = self.start_join(join, spine).await?;
+            let mut saving = match self.new_set(&caller, &options, &plan, label_tables)? {
+                Some(set) => {
+                    let set = SavedTrainingSet { label_columns: labels.fields().len() as u32, ..set };
+                    Some(Saving { samples: Samples::new(plan, &labels)?, writer: self.write_rows(&set)?, set })
+                }
+                None => None,
+            };
             trace::current().step("execute");
-            let mut rows = session.execute(join)?;
-            while let Some(batch) = rows.try_next().await? {
-                // Without the defaults, which the nodes' samples of served records lack too.
-                samples.iter_mut().try_for_each(|samples| samples.push(&batch))?;
-                if response.send(&result.convert(&batch)?).await?.is_err() {
+            while let Some(joined) = rows.try_next().await? {
+                let batch = result.convert(&joined)?;
+                if let Some(Saving { samples, writer, .. }) = &mut saving {
+                    // Without the defaults, which the nodes' samples of served records lack too.
+                    samples.push(&joined)?;
+                    writer.write(&batch).await?;
+                }
+                if response.send(&batch).await?.is_err() {
                     return Ok(Outcome::Disconnected);
                 }
             }
-            if let Some(((set, labels), samples)) = new_set.zip(received).zip(samples) {
+            if let Some(saving) = saving {
                 trace::current().step("save");
-                self.save_with_samples(&caller, set, (labels, response.rows), samples).await?;
+                Box::pin(self.save(&caller, saving, Arc::clone(&result.schema))).await?;
             }
             let finished = response.finish(result.schema).await?;
             Ok(self.count_response(method, &response, finished))
         })
     }
 
-    async fn save_with_samples(
+    /// Joins labels as a saved set has done, and checks no permission.
+    fn join_again<'a>(
+        &'a self,
+        set: &'a SavedTrainingSet,
+        labels: &'a SpooledRows,
+    ) -> BoxFuture<'a, Result<(SchemaRef, Batches), Error>> {
+        Box::pin(async move {
+            let options = TrainingSetOptions {
+                cut_off_column: set.cut_off_column.clone(),
+                joins: saved::joins_by_id(&self.catalog.borrow(), set)?,
+                only_written_by_cut_off: set.only_written_by_cut_off,
+                ..TrainingSetOptions::default()
+            };
+            let join =
+                self.prepare_join("rebuild_training_set", &Caller::trusted(), options, Cancellation::default()).await?;
+            let join = PreparedJoin { statement: set.statement.clone(), ..join };
+            let RunningJoin { result, rows, .. } = self.start_join(join, labels.scan()?).await?;
+            Ok((Arc::clone(&result.schema), rows.map(move |joined| result.convert(&joined?)).boxed()))
+        })
+    }
+
+    async fn save(
         &self,
         caller: &Caller,
-        set: SavedTrainingSet,
-        (labels, rows): (&SpooledRows, u64),
-        samples: Samples,
+        Saving { set, samples, writer }: Saving,
+        schema: SchemaRef,
     ) -> Result<(), Error> {
         let samples = match Box::pin(samples.finish()).await {
             Ok(samples) => samples,
             Err(error) => return Err(Box::pin(self.blame_loss(&set, error)).await),
         };
-        let audit = SetAudit::begin(caller, &set, "save", set.pinned);
+        let audit = SetAudit::begin(caller, &set, "save");
         let saved = async {
-            let set = self.save_set(set, labels, rows).await?;
+            let set = self.save_set(writer.finish(set, schema).await?).await?;
             self.save_samples(&set, samples).await?;
-            self.discard_if_lost(&set).await
+            self.discard_if_outdated(&set).await
         };
         audit.finish(saved.await)
     }

@@ -1,5 +1,7 @@
 //! Runs the query of a scheduled view, and reads what its runs have stored.
 
+mod stale;
+
 use std::collections::BTreeMap;
 use std::fmt;
 use std::ops::{Range, RangeInclusive};
@@ -22,6 +24,7 @@ use super::scheduled_query::{Input, RunPlan, Scan, plan_run, scans};
 use crate::Error;
 use crate::tables::event_table::{EventTable, Reading, SECOND};
 use crate::type_erased::TypeErased;
+pub use stale::InputChanges;
 
 type Batches = BoxStream<'static, Result<RecordBatch, Error>>;
 

@@ -10,18 +10,20 @@ use arrow::datatypes::Int64Type;
 use datafusion::dataframe::DataFrame;
 use datafusion::functions::expr_fn::coalesce;
 use datafusion::functions_aggregate::expr_fn::count;
-use datafusion::logical_expr::conditional_expressions::CaseBuilder;
 use datafusion::prelude::{Expr, ident, lit};
 use futures::TryStreamExt;
 use futures::future::BoxFuture;
-use granary_offline_store::{EFFECTIVE_STAMP, OfflineTable, SEQUENCE, STREAM, WRITE_STAMP};
+use granary_auth::Caller;
+use granary_offline_store::{EFFECTIVE_STAMP, OfflineTable, WRITE_STAMP};
 use granary_types::{ApiError, ErrorKind};
 
+use super::loads::{LoadProgress, row_hash};
 use super::position::Position;
 use super::{Selection, Subscription};
 use crate::Error;
 use crate::permits::Holder;
 use crate::service::ActiveCall;
+use crate::tables::feed::is_logged_after;
 
 /// About the most values that one round sorts.
 const ROUND_VALUES_MAX: usize = 128 << 20;
@@ -33,6 +35,30 @@ impl Subscription {
     pub(super) async fn history_removed_until_us(&self, selection: &Selection) -> Result<i64, Error> {
         let session = self.inner.session(&self.caller, self.cancellation.clone())?;
         session.table(&selection.group, None).await?.table.as_ref().map_or(Ok(0), removed_until_us)
+    }
+
+    /// The position after the loads that the table has now.
+    pub(super) async fn end_of_loads(&self, selection: &Selection) -> Result<LoadProgress, Error> {
+        let session = self.inner.session(&Caller::trusted(), self.cancellation.clone())?;
+        LoadProgress::after(session.table(&selection.group, None).await?.table.as_ref()).await
+    }
+
+    /// Sends the rows of the loads that the subscriber lacks, if the table has changed since the last call.
+    pub(super) async fn send_loads(&mut self) -> Result<(), Error> {
+        let selection = self.select()?;
+        let changed_at_us = Some(selection.version.table_changed_at_us);
+        if std::mem::replace(&mut self.loads_sent_at_us, changed_at_us) == changed_at_us {
+            return Ok(());
+        }
+        let end = self.end_of_loads(&selection).await?;
+        let lacks_loads = |position: &Position| position.loads.is_some_and(|loads| loads.is_before(&end));
+        if lacks_loads(&self.position)
+            && let Err(error) = self.inner.wait_until_flushed(self.group).await
+        {
+            tracing::debug!(%error, "a subscriber gets loaded rows before earlier events");
+        }
+        while lacks_loads(&self.position) && self.send_history().await? {}
+        Ok(())
     }
 
     /// Waits for a permit to run a query, and makes one round. Returns false if the table has nothing for the subscriber.
@@ -55,7 +81,8 @@ impl Subscription {
         let opened = session.table(&selection.group, None).await?;
         let offsets = self.check_table(opened.table.as_ref()).await?;
         let erasure = last_erasure(opened.table.as_ref()).await?;
-        let unsent = session.read(opened.provider)?.filter(is_unsent(&self.position)?)?;
+        let is_unsent_load = self.position.loads.get_or_insert_default().begin(opened.table.as_ref()).await?;
+        let unsent = session.read(opened.provider)?.filter(is_unsent(&self.position)?.or(is_unsent_load))?;
         let end = end_of_round(unsent.clone(), ROUND_VALUES_MAX / selection.schema.fields().len()).await?;
         let has_column = |name: &&String| unsent.schema().has_column_with_unqualified_name(name);
         let columns: Vec<_> =
@@ -65,7 +92,8 @@ impl Subscription {
             Some(end) => unsent.filter(ident(WRITE_STAMP).lt(lit(end)).and(stamp().lt(lit(end))))?,
             None => unsent,
         };
-        let mut batches = rows.select(columns)?.sort(vec![stamp().sort(true, false)])?.execute_stream().await?;
+        let order = [stamp(), row_hash(&selection.group)].map(|key| key.sort(true, false));
+        let mut batches = rows.select(columns)?.sort(order.into())?.execute_stream().await?;
         while let Some(batch) = batches.try_next().await? {
             selection = self.select_again(&selection, erasure).await?;
             self.send(&selection, &selection.project(&batch)?).await?;
@@ -76,6 +104,7 @@ impl Subscription {
                 self.position.streams.entry(stream).and_modify(|progress| progress.sequence = offset);
             }
             self.position.finish_closed_streams(&self.streams);
+            self.position.loads.iter_mut().for_each(LoadProgress::finish);
         }
         Ok(())
     }
@@ -142,21 +171,17 @@ fn stamp() -> Expr {
     coalesce(vec![ident(EFFECTIVE_STAMP), ident(WRITE_STAMP)])
 }
 
-/// Whether a row is an event after the position. The rows of loads and imports have no sequence number.
+/// Whether a row is an event after the position.
 fn is_unsent(position: &Position) -> Result<Expr, Error> {
     let others_until = position.lacks_closed_streams().then_some(position.others_until);
     let of_others = others_until.map_or_else(|| lit(false), |until| stamp().gt(lit(until.cast_signed())));
-    let (streams, conditions) = position
-        .streams
-        .iter()
-        .map(|(stream, it)| (lit(stream), ident(SEQUENCE).gt(lit(it.sequence.cast_signed()))))
-        .unzip();
-    let is_after = CaseBuilder::new(Some(Box::new(ident(STREAM))), streams, conditions, None).otherwise(of_others)?;
+    let is_after =
+        is_logged_after(position.streams.iter().map(|(stream, it)| (stream, it.sequence.cast_signed())), of_others)?;
     // This follows from the other conditions, but Parquet's statistics can use it.
     let earliest =
         lit(position.streams.values().map(|it| it.stamp).chain(others_until).min().unwrap_or(0).cast_signed());
     let is_late_enough = ident(WRITE_STAMP).gt(earliest.clone()).or(ident(EFFECTIVE_STAMP).gt(earliest));
-    Ok(ident(SEQUENCE).is_not_null().and(is_late_enough).and(is_after))
+    Ok(is_late_enough.and(is_after))
 }
 
 /// The first stamp that is left for a later round, so that this round has about `rows_max` rows; `None` if it can have all rows.

@@ -13,6 +13,7 @@ use granary_offline_store::{EFFECTIVE_STAMP, SEQUENCE, STREAM, WRITE_STAMP};
 use granary_types::{ApiError, ErrorKind, FeatureGroup, StreamId};
 use prost::Message;
 
+use super::loads::LoadProgress;
 use crate::change_logs::Progress;
 
 /// The events that a subscriber has.
@@ -38,6 +39,9 @@ pub(super) struct Position {
     /// As in the message that had the position.
     #[prost(int64, tag = "7")]
     pub(super) table_changed_at_us: i64,
+    /// `None` in a position of version 0.1.0, which gets the loads from now on.
+    #[prost(message, optional, tag = "8")]
+    pub(super) loads: Option<LoadProgress>,
 }
 
 impl Position {
@@ -83,7 +87,7 @@ impl Position {
     pub(super) fn start_at_beginning(&mut self, streams: &[StreamId], removed_until_us: i64) {
         let start = Progress { complete_until_us: removed_until_us, ..Progress::default() };
         self.streams = streams.iter().map(|stream| (stream.to_string(), start)).collect();
-        self.lacks_closed_streams = true;
+        (self.lacks_closed_streams, self.loads) = (true, Some(LoadProgress::default()));
     }
 
     /// Starts after the present end of each open stream.
@@ -131,13 +135,14 @@ impl Position {
     }
 
     /// Moves past some events, which have the columns of a table, and are in order within each stream.
-    pub(super) fn advance(&mut self, rows: &RecordBatch) {
+    pub(super) fn advance(&mut self, rows: &RecordBatch, group: &FeatureGroup) {
+        self.loads.iter_mut().for_each(|loads| loads.advance(rows, group));
         let column = |name| rows.column_by_name(name).expect("each selection has the provenance");
         let [sequences, written, effective] =
             [SEQUENCE, WRITE_STAMP, EFFECTIVE_STAMP].map(|it| column(it).as_primitive::<Int64Type>());
         let (streams, start) = (column(STREAM).as_string::<i32>(), self.start_of_new_stream());
         let is_last_of_run = |row: &usize| row + 1 == rows.num_rows() || streams.value(row + 1) != streams.value(*row);
-        for row in (0..rows.num_rows()).filter(is_last_of_run) {
+        for row in (0..rows.num_rows()).filter(is_last_of_run).filter(|row| sequences.is_valid(*row)) {
             let stamp = if effective.is_valid(row) { effective.value(row) } else { written.value(row) };
             let sequence = sequences.value(row).cast_unsigned();
             let event = Progress { sequence, stamp: stamp.cast_unsigned(), complete_until_us: stamp / 1_000 };

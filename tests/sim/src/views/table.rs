@@ -175,6 +175,10 @@ impl SourceTable for Table {
         Box::pin(async move { self.visit(self.events.iter().map(|rows| &rows[0]), from, visit) })
     }
 
+    fn loaded_events<'a>(&'a self, _: i64, _: u64, _: Visitor<'a>) -> BoxFuture<'a, Result<bool, Error>> {
+        Box::pin(async { Ok(false) })
+    }
+
     fn rewritten_events<'a>(
         &'a self,
         from: i64,

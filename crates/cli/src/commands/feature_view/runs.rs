@@ -40,7 +40,7 @@ pub(crate) struct BackfillArgs {
     /// The latest end of a run, in the same forms or `now`
     #[arg(long, value_name = "TIME", value_parser = TimeArg::parse)]
     to: TimeArg,
-    /// Also compute the existing runs again, so that they count late events
+    /// Also compute the existing runs again
     #[arg(long)]
     replace: bool,
     #[command(flatten)]

@@ -89,10 +89,8 @@ pub(in crate::commands) fn describe_optimize(group: &str, response: &OptimizeRes
 }
 
 pub(in crate::commands) fn describe_vacuum(group: &str, response: &VacuumResponse) -> (String, Value) {
-    let VacuumResponse { dry_run, files, bytes, recent_files, pinned_files } = *response;
+    let VacuumResponse { dry_run, files, bytes, recent_files, .. } = *response;
     let (verb, size) = (if dry_run { "would delete" } else { "deleted" }, HumanBytes(bytes));
-    let text = format!(
-        "{group}: {verb} {files} files ({size}); {recent_files} more are too recent, {pinned_files} are pinned"
-    );
+    let text = format!("{group}: {verb} {files} files ({size}); {recent_files} more are too recent");
     (text, json_of_group(group, response))
 }

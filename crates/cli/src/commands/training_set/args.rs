@@ -17,7 +17,7 @@ use crate::commands::selection::{SELECTION, SelectionArg, SelectionOptions, Serv
 Examples:
   granary training-set --spine \"SELECT flight_id, origin, time_hour FROM flights WHERE carrier = 'UA'\" \\
     --cut-off time_hour --with weather:temp,visib --key weather=origin --look-back 6h
-  granary training-set --spine-file labels.csv --cut-off decided_at --service fraud@3 --to train.parquet --name fraud-q1 --pin
+  granary training-set --spine-file labels.csv --cut-off decided_at --service fraud@3 --to train.parquet --name fraud-q1
   granary training-set rebuild fraud-q1 --to s3://lake/train.parquet --rows-per-file 1000000"
 )]
 pub(crate) struct TrainingSetArgs {
@@ -55,10 +55,10 @@ pub(crate) struct TrainingSetArgs {
     /// Also ignore records that were written after the cut-off
     #[arg(long)]
     pub(super) known_then: bool,
-    /// Save the labels and table versions under this name, so that the set is listed and can be rebuilt
+    /// Save the rows under this name, so that the set is listed and can be rebuilt
     #[arg(long)]
     pub(super) name: Option<String>,
-    /// Keep these table versions until the set is deleted or unpinned, or a record is erased
+    /// Has no effect: a saved set is kept until it is deleted
     #[arg(long, requires = "name")]
     pub(super) pin: bool,
     #[command(flatten)]
@@ -72,24 +72,20 @@ pub(crate) struct TrainingSetArgs {
 pub(crate) enum SavedCommand {
     /// List the saved training sets
     List,
-    /// Build a saved training set again: the same rows in the same order
+    /// Get a saved training set again: the same rows in the same order
     Rebuild {
         /// Name of the training set
         name: String,
         #[command(flatten)]
         result: ResultArgs,
     },
-    /// Keep the table versions of a saved training set
+    /// Check that a saved training set has its rows. It keeps them until it is deleted
+    #[command(alias = "unpin")]
     Pin {
         /// Name of the training set
         name: String,
     },
-    /// Let a vacuum delete the table versions of a saved training set
-    Unpin {
-        /// Name of the training set
-        name: String,
-    },
-    /// Delete a saved training set with its labels
+    /// Delete a saved training set with its rows
     Delete {
         /// Name of the training set
         name: String,

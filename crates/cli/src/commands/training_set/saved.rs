@@ -25,10 +25,10 @@ pub(super) async fn list(context: &Context) -> anyhow::Result<()> {
     context.output.write_result(text, || json!({ "training_sets": sets.iter().map(to_json).collect::<Vec<_>>() }))
 }
 
-pub(super) async fn pin(context: &Context, name: String, pinned: bool) -> anyhow::Result<()> {
-    let set = context.client.call(QueryClient::pin_training_set, PinTrainingSetRequest { name, pinned }).await?;
-    let verb = if pinned { "pinned" } else { "unpinned" };
-    context.output.write_result(|| format!("{verb} {}: {}", set.name, versions(&set)), || to_json(&set))
+pub(super) async fn pin(context: &Context, name: String) -> anyhow::Result<()> {
+    let request = PinTrainingSetRequest { name, pinned: true };
+    let set = context.client.call(QueryClient::pin_training_set, request).await?;
+    context.output.write_result(|| format!("{} is kept until it is deleted", set.name), || to_json(&set))
 }
 
 pub(super) async fn delete(context: &Context, name: String) -> anyhow::Result<()> {
@@ -43,11 +43,7 @@ fn row(set: &SavedTrainingSet, has_whole_labels: bool) -> Vec<String> {
     {
         labels.replace_range(end.., "…");
     }
-    let state = match (set.lost_because.is_empty(), set.pinned) {
-        (false, _) => "lost",
-        (true, true) => "pinned",
-        (true, false) => "not pinned",
-    };
+    let state = if set.lost_because.is_empty() { "kept" } else { "lost" };
     let created = time_text(set.created_at_ms / 1_000 * 1_000);
     vec![
         set.name.clone(),

@@ -12,16 +12,14 @@ use crate::Error;
 pub(super) struct SetAudit(Vec<AuditEntry>);
 
 impl SetAudit {
-    /// Begins the entries for the groups that a set joins. `changes_pins` says whether table versions are pinned or
-    /// released.
-    pub(super) fn begin(caller: &Caller, set: &SavedTrainingSet, change: &str, changes_pins: bool) -> Self {
+    /// Begins the entries for the groups that a set joins.
+    pub(super) fn begin(caller: &Caller, set: &SavedTrainingSet, change: &str) -> Self {
         let details = json!({ "training_set": set.name, "change": change });
-        let action = if changes_pins { Action::PinHistory } else { Action::ReadHistory };
         let groups: BTreeSet<_> = set.joins.iter().map(|join| &join.feature_group).collect();
         Self(
             groups
                 .into_iter()
-                .map(|group| caller.audit(action, Resource::group_named(group), details.clone()))
+                .map(|group| caller.audit(Action::ReadHistory, Resource::group_named(group), details.clone()))
                 .collect(),
         )
     }

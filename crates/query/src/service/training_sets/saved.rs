@@ -1,7 +1,7 @@
-//! Saved training sets: what is needed to build one again, stored in the warehouse, so that every query service has it.
+//! Saved training sets, which are in the warehouse, so that every query service has them.
 //!
 //! A set is a `SavedTrainingSet` message in `_granary/training-sets/<name in lower case>.pb`, so that no two names
-//! differ only in case. Its labels are an Arrow stream in `labels/<id>.arrows` there. The labels may be the result of a
+//! differ only in case. It names the object with its [rows](super::rows). The labels in them may be the result of a
 //! query, so only the creator and administrators get them.
 //!
 //! The catalog has the time of the last set of each name, so that a backup cannot put an earlier set in the place of one with the same name.
@@ -12,13 +12,10 @@ use futures::future::BoxFuture;
 use futures::{StreamExt, TryStreamExt, stream};
 use granary_auth::{Action, Caller, Resource};
 use granary_catalog::{CatalogView, set_warehouse};
-use granary_offline_store::OfflineTable;
-use granary_proto::v1::joined_feature_group::AsOf;
 use granary_proto::v1::{
     JoinedFeatureGroup, ListTrainingSetsResponse, PinTrainingSetRequest, SaveOptions, SavedTrainingSet,
     TrainingSetOptions,
 };
-use granary_sql::cancellation::Cancellation;
 use granary_statistics::StatisticsStore;
 use granary_types::names::{check_path_name, other_case_exists};
 use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId, FeatureGroupStatus};
@@ -28,11 +25,10 @@ use prost::Message;
 
 use super::audit::SetAudit;
 use super::document;
+use super::migration::versions_of;
 use crate::Error;
 use crate::joins::JoinPlan;
 use crate::service::{Inner, QueryFuture, ResponseSender};
-use crate::spool::SpooledRows;
-use crate::sql::Session;
 
 const DIRECTORY: &str = "training-sets";
 /// The most saved sets.
@@ -49,8 +45,8 @@ const READS_IN_FLIGHT: usize = 16;
 const ERASED_LABELS: &str = "(erased by a purge or a drop)";
 
 /// Whether a set has features or labels from a group.
-pub(in crate::service) fn reads_group(set: &SavedTrainingSet, group: &FeatureGroup) -> bool {
-    set.feature_group_ids.contains(&group.id.0) || set.label_versions.contains_key(&group.id.0)
+pub(in crate::service) fn reads_group(set: &SavedTrainingSet, group: u32) -> bool {
+    set.feature_group_ids.contains(&group) || set.label_versions.contains_key(&group)
 }
 
 impl Inner {
@@ -73,12 +69,6 @@ impl Inner {
             }
         }
         Ok(())
-    }
-
-    /// A pin keeps files from the vacuum and from the retention of their group.
-    fn authorize_pins(&self, caller: &Caller, set: &SavedTrainingSet) -> Result<(), ApiError> {
-        let groups = self.groups_of(set);
-        groups.iter().flatten().try_for_each(|group| caller.authorize(Action::PinHistory, Resource::Group(group)))
     }
 
     /// The set that a join is to be saved as, if it is. `label_tables` are the versions that the labels were read from.
@@ -105,7 +95,6 @@ impl Inner {
             feature_service: options.feature_service.clone(),
             feature_service_version: options.feature_service_version,
             created_by: principal_of(caller).to_owned(),
-            pinned: save.pin,
             view_ids: join.view_ids().collect(),
             statement: join.statement().cloned(),
             label_versions: label_tables.into_iter().map(|(group, version)| (group.0, version)).collect(),
@@ -117,42 +106,60 @@ impl Inner {
             ))
             .into());
         }
-        if set.pinned {
-            self.authorize_pins(caller, &set)?;
-        }
         Ok(Some(set))
     }
 
-    /// Stores the labels, the set and then its pins. So whatever a failure leaves pinned can be listed and deleted.
-    /// Returns the stored set.
-    pub(in crate::service) async fn save_set(
-        &self,
-        set: SavedTrainingSet,
-        labels: &SpooledRows,
-        rows: u64,
-    ) -> Result<SavedTrainingSet, Error> {
-        let mut set = self.with_creation_time(self.with_version_times(set).await?).await?;
-        let store = self.warehouse.object_store();
-        set.labels_crc32 = Some(labels.upload(&*store, &self.labels_path(&set)?).await?);
-        let unpinned = SavedTrainingSet { rows, pinned: false, ..set.clone() };
+    /// Stores a set whose rows are stored, and returns it.
+    pub(super) async fn save_set(&self, set: SavedTrainingSet) -> Result<SavedTrainingSet, Error> {
+        let set = self.with_creation_time(set).await?;
         let path = self.set_path(&set.name)?;
-        match store.put_opts(&path, document::encode(&unpinned).into(), PutMode::Create.into()).await {
+        match self.warehouse.object_store().put_opts(&path, document::encode(&set).into(), PutMode::Create.into()).await
+        {
             Ok(_) => {}
             Err(object_store::Error::AlreadyExists { .. }) => {
                 let existing = self.read_document(&path).await?.ok_or_else(|| no_such_set(&set.name))?;
                 // The store's client may have repeated this very request.
                 if existing.id != set.id {
-                    store.delete(&self.labels_path(&set)?).await?;
+                    self.delete_rows(&set).await?;
                     return Err(name_in_use(&set.name, &existing));
                 }
             }
             Err(error) => return Err(error.into()),
         }
         self.record_in_catalog(&set).await?;
-        if set.pinned {
-            self.pin_new_set(unpinned).await?;
+        Ok(set)
+    }
+
+    /// Stores a set with other rows than before, unless it was deleted meanwhile, and deletes the earlier rows.
+    pub(super) async fn replace_set(
+        &self,
+        before: &SavedTrainingSet,
+        set: SavedTrainingSet,
+    ) -> Result<SavedTrainingSet, Error> {
+        let path = self.set_path(&set.name)?;
+        if self.read_document(&path).await?.is_some_and(|present| present.id == set.id) {
+            self.warehouse.object_store().put(&path, document::encode(&set).into()).await?;
+            self.delete_rows(before).await?;
+        } else {
+            self.delete_object(&self.rows_path(&set, set.rows_object)?).await?;
         }
         Ok(set)
+    }
+
+    /// Takes all rows from a set, which stays listed.
+    pub(super) async fn lose_set(
+        &self,
+        set: &SavedTrainingSet,
+        lost_because: String,
+    ) -> Result<SavedTrainingSet, Error> {
+        self.replace_set(set, SavedTrainingSet { rows_object: 0, lost_because, ..set.clone() }).await
+    }
+
+    async fn delete_rows(&self, set: &SavedTrainingSet) -> Result<(), Error> {
+        match set.rows_object {
+            0 => self.delete_labels_and_pins(set).await,
+            object => self.delete_object(&self.rows_path(set, object)?).await,
+        }
     }
 
     async fn with_creation_time(&self, set: SavedTrainingSet) -> Result<SavedTrainingSet, Error> {
@@ -182,57 +189,28 @@ impl Inner {
         Ok(has_later_set())
     }
 
-    async fn with_version_times(&self, mut set: SavedTrainingSet) -> Result<SavedTrainingSet, Error> {
-        let session = self.session(&Caller::trusted(), Cancellation::default())?;
-        for group in self.groups_of(&set).into_iter().flatten() {
-            let Some(table) = session.table(&group, None).await?.table else { continue };
-            let Some(version) = versions_of(&set, &table).into_iter().max() else { continue };
-            if let Some(commit) = table.read_version(version).await? {
-                set.version_times_us.insert(group.id.0, commit.committed_at_micros);
-            }
-        }
-        Ok(set)
-    }
-
-    /// A purge or a vacuum may have deleted a version since the join has read it.
-    async fn pin_new_set(&self, set: SavedTrainingSet) -> Result<(), Error> {
-        match self.set_pinned(set.clone(), true).await {
-            Err(Error::Table(lost)) if lost.kind() == ErrorKind::NotFound => {
-                self.discard(&set, &lost.to_string()).await
-            }
-            pinned => pinned.map(drop),
-        }
-    }
-
     /// The sets of [`Self::visible_sets`], which say whether they can be rebuilt.
     pub(crate) fn list_training_sets(
         self: Arc<Self>,
         caller: Caller,
     ) -> BoxFuture<'static, Result<ListTrainingSetsResponse, Error>> {
         Box::pin(async move {
-            let (mut training_sets, session) =
-                (self.visible_sets(&caller).await?, self.session(&Caller::trusted(), Cancellation::default())?);
-            for set in &mut training_sets {
-                set.lost_because = match self.why_lost(&session, set).await.map_err(ApiError::from) {
-                    Err(error) if error.kind == ErrorKind::Corrupt => error.message,
-                    reason => reason?.unwrap_or_default(),
-                };
-                set.pinned = set.pinned && set.lost_because.is_empty() && self.has_pins(&session, set).await?;
+            let mut training_sets = Vec::new();
+            for set in self.visible_sets(&caller).await? {
+                training_sets.push(self.with_state(set).await?);
             }
             Ok(ListTrainingSetsResponse { training_sets })
         })
     }
 
-    /// A table that was restored from a backup lacks the pins since.
-    async fn has_pins(&self, session: &Session, set: &SavedTrainingSet) -> Result<bool, Error> {
-        for group in self.groups_of(set).into_iter().flatten() {
-            if let Some(table) = session.table(&group, None).await?.table
-                && !table.has_pin(&set.name).await?
-            {
-                return Ok(false);
-            }
+    /// Adds the reasons for the loss of a set that a backup has brought back.
+    async fn with_state(&self, mut set: SavedTrainingSet) -> Result<SavedTrainingSet, Error> {
+        if self.is_superseded(&set).await? {
+            "it is from a backup, and a later set had its name".clone_into(&mut set.lost_because);
+        } else if let Some(reason) = self.why_dropped(&set).filter(|_| set.lost_because.is_empty()) {
+            set.lost_because = reason;
         }
-        Ok(true)
+        Ok(SavedTrainingSet { pinned: set.lost_because.is_empty(), ..set })
     }
 
     /// The sets that the caller created, and those of whose groups it may read the history, the newest first.
@@ -266,18 +244,6 @@ impl Inner {
         self.groups_of(set).into_iter().all(|group| group.is_some_and(may_read))
     }
 
-    /// Deletes the labels of the sets that read a group and cannot be rebuilt. They are of no use, and have
-    /// identifiers.
-    pub(in crate::service) async fn delete_labels_of_lost_sets(&self, group: &FeatureGroup) -> Result<(), Error> {
-        let session = self.session(&Caller::trusted(), Cancellation::default())?;
-        for set in self.all_sets().await?.iter().filter(|set| reads_group(set, group)) {
-            if self.why_lost(&session, set).await?.is_some() {
-                self.delete_object(&self.labels_path(set)?).await?;
-            }
-        }
-        Ok(())
-    }
-
     /// Erases the descriptions of the labels of some sets, which are usually SQL. Returns their number.
     pub(in crate::service) async fn erase_queries_of_sets(
         &self,
@@ -292,48 +258,29 @@ impl Inner {
         Ok(sets.len() as u64)
     }
 
-    /// Deletes a set that was just saved if a purge has come in between, which has not found it.
-    pub(in crate::service) async fn discard_if_lost(&self, set: &SavedTrainingSet) -> Result<(), Error> {
-        let session = self.session(&Caller::trusted(), Cancellation::default())?;
-        let Some(reason) = self.why_lost(&session, set).await? else { return Ok(()) };
-        self.discard(set, &reason).await
-    }
-
-    /// Deletes a set that was just saved, and returns the error that says so.
-    async fn discard(&self, set: &SavedTrainingSet, reason: &str) -> Result<(), Error> {
+    /// Deletes a set that was just saved if a purge has come in between, which may not have found it.
+    pub(super) async fn discard_if_outdated(&self, set: &SavedTrainingSet) -> Result<(), Error> {
+        let Some(reason) = self.why_outdated(set).await? else { return Ok(()) };
         self.delete_set(set.clone()).await?;
-        Err(not_saved(reason))
+        Err(not_saved(&reason))
     }
 
     /// Replaces an error in reading the tables of a new set by its cause, if a purge has deleted the versions of the set.
-    pub(in crate::service) async fn blame_loss(&self, set: &SavedTrainingSet, error: Error) -> Error {
-        let Ok(session) = self.session(&Caller::trusted(), Cancellation::default()) else { return error };
-        self.why_lost(&session, set).await.ok().flatten().map_or(error, |reason| not_saved(&reason))
+    pub(super) async fn blame_loss(&self, set: &SavedTrainingSet, error: Error) -> Error {
+        self.why_outdated(set).await.ok().flatten().map_or(error, |reason| not_saved(&reason))
     }
 
-    /// Joins the stored labels with the stored versions. The caller's present permissions apply.
-    pub(crate) fn rebuild(
-        self: Arc<Self>,
-        caller: Caller,
-        name: String,
-        cancellation: Cancellation,
-        response: ResponseSender,
-    ) -> QueryFuture {
+    /// Sends the stored rows. The caller's present permissions apply.
+    pub(crate) fn rebuild(self: Arc<Self>, caller: Caller, name: String, mut response: ResponseSender) -> QueryFuture {
         Box::pin(async move {
-            let set = self.own_set(&caller, &name).await?;
-            self.check_not_lost(&set).await?;
-            let joins = pinned_joins(&self.catalog.borrow(), &set)?;
-            let options = TrainingSetOptions {
-                cut_off_column: set.cut_off_column.clone(),
-                joins,
-                only_written_by_cut_off: set.only_written_by_cut_off,
-                ..TrainingSetOptions::default()
-            };
-            let mut join = self.prepare_join("rebuild_training_set", &caller, options, cancellation).await?;
-            join.statement = set.statement.clone();
-            let (store, file) = (self.warehouse.object_store(), join.session.temporary_file()?);
-            let labels = SpooledRows::download(file, &*store, &self.labels_path(&set)?, set.labels_crc32).await?;
-            self.join_received(join, &labels, response).await
+            let set = self.whole_set(&caller, &name).await?;
+            let (mut rows, mut sent) = (self.read_rows(&set).await?, Ok(()));
+            while sent.is_ok()
+                && let Some(batch) = rows.next().await?
+            {
+                sent = response.send(&batch).await?;
+            }
+            Ok(self.count_response("rebuild_training_set", &response, sent))
         })
     }
 
@@ -342,15 +289,31 @@ impl Inner {
         caller: Caller,
         request: PinTrainingSetRequest,
     ) -> BoxFuture<'static, Result<SavedTrainingSet, Error>> {
-        Box::pin(async move {
-            let set = self.own_set(&caller, &request.name).await?;
-            if request.pinned {
-                self.authorize_pins(&caller, &set)?;
-                self.check_not_lost(&set).await?;
+        Box::pin(async move { self.whole_set(&caller, &request.name).await })
+    }
+
+    /// A set that has its rows, which the caller may read.
+    async fn whole_set(&self, caller: &Caller, name: &str) -> Result<SavedTrainingSet, Error> {
+        let set = self.with_state(self.migrated(self.own_set(caller, name).await?).await?).await?;
+        if !set.lost_because.is_empty() {
+            let message = format!("training set {name:?} cannot be rebuilt: {}", set.lost_because);
+            return Err(ApiError::new(ErrorKind::NotFound, message).into());
+        }
+        let catalog = Arc::clone(&self.catalog.borrow());
+        for ((join, table), index) in set.joins.iter().zip(&set.feature_group_ids).zip(0..) {
+            let group = |id: &u32| catalog.group_by_id(FeatureGroupId(*id));
+            match (group(set.view_ids.get(&index).unwrap_or(table)), group(table)) {
+                (Some(joined), _) => {
+                    let hidden = caller.authorize_read(Action::ReadHistory, joined)?;
+                    let features = join.feature_names.iter().filter_map(|name| joined.schema.by_name(name));
+                    caller.authorize_features(joined, &hidden, features.map(|feature| feature.ordinal))?;
+                }
+                // Nobody can tell any more which features the view has read.
+                (None, Some(source)) => crate::authorize_files(caller, source)?,
+                (None, None) => return Err(catalog.unknown_group(&join.feature_group).into()),
             }
-            let audit = SetAudit::begin(&caller, &set, if request.pinned { "pin" } else { "release" }, true);
-            audit.finish(self.set_pinned(set, request.pinned).await)
-        })
+        }
+        Ok(set)
     }
 
     pub(crate) fn delete_training_set(
@@ -361,54 +324,33 @@ impl Inner {
         Box::pin(async move {
             let set = self.own_set(&caller, &name).await?;
             self.check_is_no_baseline(&caller, &set).await?;
-            let audit = SetAudit::begin(&caller, &set, "delete", set.pinned);
+            let audit = SetAudit::begin(&caller, &set, "delete");
             audit.finish(self.delete_set(set).await)
         })
     }
 
     async fn delete_set(&self, set: SavedTrainingSet) -> Result<SavedTrainingSet, Error> {
-        let (set, catalog) = (self.set_pinned(set, false).await?, Arc::clone(&self.catalog.borrow()));
+        let catalog = Arc::clone(&self.catalog.borrow());
         for group in set.feature_group_ids.iter().filter_map(|id| catalog.group_by_id(FeatureGroupId(*id))) {
             StatisticsStore::new(&self.warehouse, group)?.delete_sample(&set.name).await?;
         }
-        self.delete_object(&self.labels_path(&set)?).await?;
+        self.delete_rows(&set).await?;
         self.delete_object(&self.set_path(&set.name)?).await?;
         Ok(set)
     }
 
-    async fn delete_object(&self, path: &Path) -> Result<(), Error> {
+    pub(super) async fn delete_object(&self, path: &Path) -> Result<(), Error> {
         match self.warehouse.object_store().delete(path).await {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
             Err(error) => Err(error.into()),
         }
     }
 
-    async fn all_sets(&self) -> Result<Vec<SavedTrainingSet>, Error> {
+    pub(super) async fn all_sets(&self) -> Result<Vec<SavedTrainingSet>, Error> {
         let paths = self.set_paths().await?;
         let reads: Vec<_> = paths.iter().map(|path| self.read_document(path)).collect();
         let stored: Vec<_> = stream::iter(reads).buffered(READS_IN_FLIGHT).try_collect().await?;
         Ok(stored.into_iter().flatten().collect())
-    }
-
-    /// Pins or releases the versions in all tables. The stored set only says that it is pinned while all of them are.
-    async fn set_pinned(&self, set: SavedTrainingSet, pinned: bool) -> Result<SavedTrainingSet, Error> {
-        let (set, store) = (SavedTrainingSet { pinned, ..set }, self.warehouse.object_store());
-        let write =
-            async || store.put(&self.set_path(&set.name)?, document::encode(&set).into()).await.map_err(Error::from);
-        if !pinned {
-            write().await?;
-        }
-        for group in self.groups_of(&set).into_iter().flatten() {
-            let Some(table) = self.warehouse.existing_table(&group).await? else { continue };
-            match pinned {
-                true => table.pin(&set.name, &versions_of(&set, &table)).await?,
-                false => table.unpin(&set.name).await?,
-            }
-        }
-        if pinned {
-            write().await?;
-        }
-        Ok(set)
     }
 
     /// The feature group of each join; `None` if it was deleted.
@@ -417,49 +359,24 @@ impl Inner {
         set.feature_group_ids.iter().map(|id| live_group(&catalog, *id)).collect()
     }
 
-    async fn check_not_lost(&self, set: &SavedTrainingSet) -> Result<(), Error> {
-        let session = self.session(&Caller::trusted(), Cancellation::default())?;
-        let Some(reason) = self.why_lost(&session, set).await? else { return Ok(()) };
-        Err(ApiError::new(ErrorKind::NotFound, format!("training set {:?} cannot be rebuilt: {reason}", set.name))
-            .into())
+    fn why_dropped(&self, set: &SavedTrainingSet) -> Option<String> {
+        let (catalog, mut ids) = (self.catalog.borrow(), set.feature_group_ids.iter().chain(set.label_versions.keys()));
+        ids.find(|id| catalog.is_dropped(FeatureGroupId(**id)))
+            .map(|id| format!("a feature group was dropped: id={id}"))
     }
 
-    /// Does not find versions that a vacuum has made unreadable, because that takes long.
-    async fn why_lost(&self, session: &Session, set: &SavedTrainingSet) -> Result<Option<String>, Error> {
-        if self.is_superseded(set).await? {
-            return Ok(Some("it is from a backup, and a later set had its name".to_owned()));
-        }
-        for ((group, join), index) in self.groups_of(set).into_iter().zip(&set.joins).zip(0..) {
-            let name = &join.feature_group;
-            if set.view_ids.get(&index).is_some_and(|id| live_group(&self.catalog.borrow(), *id).is_none()) {
-                return Ok(Some(format!("its version of feature view {name:?} was deleted")));
-            }
-            let Some(group) = group else { return Ok(Some(format!("feature group {name:?} was deleted"))) };
-            let Some(table) = session.table(&group, None).await?.table else { continue };
-            if has_lost_version(set, &table).await? {
-                return Ok(Some(format!("the table of {name:?} has lost the version that the set has read")));
-            }
-            let erasure = table.last_erasure().await?;
-            if versions_of(set, &table).into_iter().any(|version| Some(version) < erasure) {
-                return Ok(Some(format!(
-                    "a record was erased from {name:?}, which deletes earlier versions, pinned or not"
-                )));
-            }
-        }
-        self.why_labels_are_lost(set).await
-    }
-
-    /// The labels outlive the deletion of a group that they were read from, but not its drop or a purge.
-    async fn why_labels_are_lost(&self, set: &SavedTrainingSet) -> Result<Option<String>, Error> {
+    /// Why the table versions that a set has read may have rows that are erased now.
+    pub(super) async fn why_outdated(&self, set: &SavedTrainingSet) -> Result<Option<String>, Error> {
         let catalog = Arc::clone(&self.catalog.borrow());
-        for (id, version) in set.label_versions.iter().map(|(id, version)| (FeatureGroupId(*id), *version)) {
-            if catalog.is_dropped(id) {
-                return Ok(Some(format!("its labels are from a feature group that was dropped: id={id}")));
-            }
-            let Some(group) = catalog.group_by_id(id) else { continue };
-            let Some(table) = self.warehouse.existing_table(group).await? else { continue };
-            if Some(version) < table.last_erasure().await? {
-                return Ok(Some(format!("its labels are from {:?}, from which a record was erased", group.name)));
+        if let Some(reason) = self.why_dropped(set) {
+            return Ok(Some(reason));
+        }
+        for group in catalog.groups_with_deleted().filter(|group| reads_group(set, group.id.0)) {
+            let oldest = versions_of(set, group.id).chain(set.label_versions.get(&group.id.0).copied()).min();
+            if let Some(table) = self.warehouse.existing_table(group).await?
+                && oldest < table.last_erasure().await?
+            {
+                return Ok(Some(format!("a record was erased from {:?}", group.name)));
             }
         }
         Ok(None)
@@ -476,7 +393,7 @@ impl Inner {
         Ok(set)
     }
 
-    async fn read_set(&self, name: &str) -> Result<SavedTrainingSet, Error> {
+    pub(super) async fn read_set(&self, name: &str) -> Result<SavedTrainingSet, Error> {
         let set = self.read_document(&self.set_path(name)?).await?;
         set.filter(|set| set.name == name).ok_or_else(|| no_such_set(name))
     }
@@ -505,55 +422,24 @@ impl Inner {
             .collect())
     }
 
-    fn sets_directory(&self) -> Result<Path, Error> {
+    pub(super) fn sets_directory(&self) -> Result<Path, Error> {
         Ok(self.warehouse.private_directory()?.join(DIRECTORY))
     }
 
     fn set_path(&self, name: &str) -> Result<Path, Error> {
         Ok(self.sets_directory()?.join(format!("{}.pb", name.to_ascii_lowercase())))
     }
-
-    fn labels_path(&self, set: &SavedTrainingSet) -> Result<Path, Error> {
-        Ok(self.sets_directory()?.join("labels").join(format!("{}.arrows", set.id)))
-    }
 }
 
-/// The joins of a set, which name the versions of views that the set has read.
-fn pinned_joins(catalog: &CatalogView, set: &SavedTrainingSet) -> Result<Vec<JoinedFeatureGroup>, ApiError> {
+/// The joins of a set, which name the very groups and versions of views that the set has read.
+pub(super) fn joins_by_id(catalog: &CatalogView, set: &SavedTrainingSet) -> Result<Vec<JoinedFeatureGroup>, ApiError> {
     let mut joins = set.joins.clone();
-    for (join, index) in joins.iter_mut().zip(0..) {
-        let Some(id) = set.view_ids.get(&index) else { continue };
-        let deleted =
-            || ApiError::new(ErrorKind::NotFound, format!("feature view {:?} was deleted", join.feature_group));
-        join.feature_group = live_group(catalog, *id).ok_or_else(deleted)?.reference();
+    for ((join, table), index) in joins.iter_mut().zip(&set.feature_group_ids).zip(0..) {
+        let deleted = || ApiError::new(ErrorKind::NotFound, format!("{:?} was deleted", join.feature_group));
+        join.feature_group =
+            live_group(catalog, *set.view_ids.get(&index).unwrap_or(table)).ok_or_else(deleted)?.reference();
     }
     Ok(joins)
-}
-
-/// The versions of a table that a set reads.
-fn versions_of(set: &SavedTrainingSet, table: &OfflineTable) -> Vec<u64> {
-    let joins =
-        set.joins.iter().zip(&set.feature_group_ids).filter(|(_, id)| **id == table.group().id.0).map(|(join, _)| join);
-    joins.filter_map(|join| if let Some(AsOf::Version(version)) = join.as_of { Some(version) } else { None }).collect()
-}
-
-/// Whether a table was restored from before the versions that a set reads. Their numbers are then used again.
-async fn has_lost_version(set: &SavedTrainingSet, table: &OfflineTable) -> Result<bool, Error> {
-    let Some(version) = versions_of(set, table).into_iter().max() else { return Ok(false) };
-    let times = table.read_version(version).await?.zip(set.version_times_us.get(&table.group().id.0));
-    if version > table.version() || times.is_some_and(|(commit, saved)| commit.committed_at_micros != *saved) {
-        return Ok(true);
-    }
-    // Loading a version takes long, so only a table that has lost history is searched for replaced commits.
-    if table.loss_accepted_at_ms()?.is_none() {
-        return Ok(false);
-    }
-    match table.as_of(granary_offline_store::AsOf::Version(version)).await {
-        Err(granary_offline_store::Error::VersionReplaced { .. }) => Ok(true),
-        // A version that has left the log, or that lacks a file, has reasons of its own.
-        Err(error) if error.kind() != ErrorKind::NotFound => Err(error.into()),
-        _ => Ok(false),
-    }
 }
 
 fn live_group(catalog: &CatalogView, id: u32) -> Option<Arc<FeatureGroup>> {

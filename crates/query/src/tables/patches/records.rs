@@ -26,6 +26,11 @@ pub(crate) struct Records {
 }
 
 impl Records {
+    /// The records with these hashes.
+    pub(crate) fn of(hashes: impl Iterator<Item = u64>) -> Self {
+        Self { hashes: Arc::new(hashes.collect()), has_all: false }
+    }
+
     /// The records of some rows.
     pub(crate) fn find<'a>(
         state: &'a dyn Session,
