@@ -26,10 +26,10 @@ use deltalake_core::logstore::get_actions;
 use futures::future::BoxFuture;
 use granary_types::FeatureGroup;
 
-use self::log_changes::{LogChange, read_changes};
+use self::log_changes::read_changes;
 use self::manifest::{DataFile, decode_list, encode_list};
 use self::manifest_writer::ManifestWriter;
-use self::metadata::{DeltaVersion, Metadata, NewSnapshot, Totals};
+use self::metadata::{DeltaVersion, Metadata, NewSnapshot, Operation, Totals};
 pub use self::metadata_dir::is_proposed_metadata;
 use self::metadata_dir::{Listing, MetadataDir, PutOutcome};
 use self::partition_spec::UNPARTITIONED;
@@ -174,7 +174,10 @@ async fn build_document(
         return Ok(None);
     }
     let version = newest.version.number;
-    let number = published.map_or(version, |last| version.max(last.number + 1));
+    let snapshots = read_changes(table, dir, known).await?;
+    // The last snapshot has the number of its document, and a snapshot before it has the number below.
+    let count = snapshots.len().max(1) as u64;
+    let number = published.map_or(version, |last| version.max(last.number + count));
     let mut metadata = match (known, published) {
         (Some(known), Some(published)) => {
             let mut metadata = known.clone();
@@ -184,8 +187,9 @@ async fn build_document(
         _ => Metadata::new(group, table.delta.snapshot()?.metadata().id(), table_location(group)),
     };
     metadata.update(group, newest.version, newest.committed_at_ms, table.iceberg_properties()?);
-    let change = read_changes(table, dir, known).await?;
-    add_snapshot(table, dir, number, &mut metadata, change).await?;
+    for (id, change) in (number + 1 - count..).zip(snapshots) {
+        add_snapshot(table, dir, id, &mut metadata, change).await?;
+    }
     Ok(Some(NewDocument { number, metadata }))
 }
 
@@ -207,28 +211,22 @@ async fn newest_commit(table: &OfflineTable) -> Result<DeltaCommit, Error> {
     Ok(DeltaCommit { version, committed_at_ms: timestamp.unwrap_or_else(now) })
 }
 
-/// Adds a snapshot with the change to the document, unless no file changed.
+/// Adds a snapshot to the document. The files of an `append` are the new files, and those of another operation are all files.
 async fn add_snapshot(
     table: &OfflineTable,
     dir: &MetadataDir,
     number: u64,
     metadata: &mut Metadata,
-    change: LogChange,
+    (operation, files): (Operation, Vec<DataFile>),
 ) -> Result<(), Error> {
-    let (before, files, removes) = match change {
-        LogChange::Appended(files) if files.is_empty() => return Ok(()),
-        LogChange::Appended(files) => (metadata.total(), files, false),
-        LogChange::Replaced(files) => {
-            let is_first = metadata.current_snapshot().is_none();
-            if files.is_empty() && is_first {
-                return Ok(());
-            }
-            (Totals::default(), files, !is_first)
-        }
-    };
     let parent = metadata.current_snapshot();
+    if parent.is_none() && files.is_empty() {
+        return Ok(());
+    }
+    let operation = if parent.is_none() { Operation::Append } else { operation };
+    let before = if operation == Operation::Append { metadata.total() } else { Totals::default() };
     let older = match parent {
-        Some(parent) if !removes => decode_list(&dir.read_avro(&parent.manifest_list).await?)?,
+        Some(parent) if operation == Operation::Append => decode_list(&dir.read_avro(&parent.manifest_list).await?)?,
         _ => Vec::new(),
     };
     let snapshot = i64::try_from(number).map_err(|_| invalid(format!("version {number} is too large")))?;
@@ -238,7 +236,7 @@ async fn add_snapshot(
     let manifest_list = dir.new_avro_uri(metadata_dir::SNAPSHOT, number);
     dir.put_avro(&manifest_list, encode_list(&table.group, &manifests, snapshot, parent)?).await?;
     let has_unpartitioned = manifests.iter().any(|manifest| manifest.spec == UNPARTITIONED);
-    let new = NewSnapshot { id: snapshot, manifest_list, added, total: before.plus(added), removes };
+    let new = NewSnapshot { id: snapshot, manifest_list, added, total: before.plus(added), operation };
     let kept = table.warehouse.settings().iceberg_snapshots_max;
     metadata.add_snapshot(&table.group, new, has_unpartitioned, kept);
     Ok(())

@@ -1,14 +1,14 @@
 //! Reads what changed in the Delta log since the version that the newest Iceberg document shows.
 
 use chrono::{DateTime, Days, NaiveDate, NaiveDateTime};
-use deltalake_core::kernel::Action;
+use deltalake_core::kernel::{Action, Add};
 use deltalake_core::logstore::get_actions;
 use granary_types::FeatureGroup;
 use serde_json::Value;
 
 use super::invalid;
 use super::manifest::DataFile;
-use super::metadata::{DeltaVersion, Metadata};
+use super::metadata::{DeltaVersion, Metadata, Operation};
 use super::metadata_dir::MetadataDir;
 use crate::blocking::run_blocking;
 use crate::iceberg_columns::parse_day;
@@ -19,27 +19,41 @@ use crate::{Error, OfflineTable};
 /// If a document is more versions behind, all files are read from the newest version, and not commit by commit.
 const VERSIONS_BEHIND_MAX: u64 = 1_000;
 
-/// The change of a table since the version that was shown.
-pub(super) enum LogChange {
-    /// These files were added, and none was removed.
-    Appended(Vec<DataFile>),
-    /// Files were removed, or it is not known what happened. These are all files of the table.
-    Replaced(Vec<DataFile>),
-}
-
-/// Reads the change since the version that `known` shows.
+/// The snapshots that show the change of a table, in order. New rows always have an `append` of their own, because incremental
+/// readers read no other snapshot.
 pub(super) async fn read_changes(
     table: &OfflineTable,
     dir: &MetadataDir,
     known: Option<&Metadata>,
-) -> Result<LogChange, Error> {
+) -> Result<Vec<(Operation, Vec<DataFile>)>, Error> {
+    let mut commits = Commits { rewrite: Some(Operation::Overwrite), ..Commits::default() };
     if let Some(known) = known
         && let Some(shown) = known.delta_version()
-        && let Some(added) = added_since(table, dir, shown).await?
-        && has_file_count(table, known.total().files, added.len())?
+        && let Some(read) = commits_since(table, dir, shown).await?
+        // The table has fewer files if a commit has named a file a second time.
+        && known.total().files + read.more_files == table.delta.snapshot()?.log_data().num_files() as i64
     {
-        return Ok(LogChange::Appended(added));
+        commits = read;
     }
+    let mut snapshots = Vec::from_iter((!commits.appended.is_empty()).then_some((Operation::Append, commits.appended)));
+    if let Some(operation) = commits.rewrite {
+        snapshots.push((operation, all_files(table, dir).await?));
+    }
+    Ok(snapshots)
+}
+
+/// What some commits have done.
+#[derive(Default)]
+struct Commits {
+    /// The files with new rows.
+    appended: Vec<DataFile>,
+    /// Set if files were removed or named again.
+    rewrite: Option<Operation>,
+    /// By how much the number of files has grown.
+    more_files: i64,
+}
+
+async fn all_files(table: &OfflineTable, dir: &MetadataDir) -> Result<Vec<DataFile>, Error> {
     let (snapshot, group, dir) = (table.delta.snapshot()?.clone(), table.group.clone(), dir.clone());
     let all_files = move || {
         let views = snapshot.log_data();
@@ -55,22 +69,11 @@ pub(super) async fn read_changes(
         });
         files.collect()
     };
-    Ok(LogChange::Replaced(run_blocking(all_files).await?))
+    run_blocking(all_files).await
 }
 
-/// Whether the table has exactly `shown` and `added` files. It has fewer if a commit named a file a second time.
-fn has_file_count(table: &OfflineTable, shown: i64, added: usize) -> Result<bool, Error> {
-    let added = i64::try_from(added).unwrap_or(i64::MAX);
-    let files = i64::try_from(table.delta.snapshot()?.log_data().num_files()).unwrap_or(i64::MAX);
-    Ok(shown.checked_add(added) == Some(files))
-}
-
-/// The files that were added after version `shown`. `None` if files were removed, or if it is not known what happened.
-async fn added_since(
-    table: &OfflineTable,
-    dir: &MetadataDir,
-    shown: DeltaVersion,
-) -> Result<Option<Vec<DataFile>>, Error> {
+/// The commits after version `shown`. `None` if it is not known what happened.
+async fn commits_since(table: &OfflineTable, dir: &MetadataDir, shown: DeltaVersion) -> Result<Option<Commits>, Error> {
     let (log, newest) = (table.delta.log_store(), table.version());
     if newest < shown.number || newest - shown.number > VERSIONS_BEHIND_MAX {
         return Ok(None);
@@ -79,26 +82,37 @@ async fn added_since(
     if commit.is_none_or(|bytes| crc32fast::hash(&bytes) != shown.commit_crc32) {
         return Ok(None);
     }
-    let mut added = Vec::new();
+    let mut commits = Commits::default();
     for version in shown.number + 1..=newest {
         let Some(bytes) = log.read_commit_entry(version).await? else { return Ok(None) };
+        let (mut adds, mut removed, mut rewrite) = (Vec::new(), 0, Operation::Overwrite);
         for action in get_actions(version, &bytes)? {
             match action {
-                Action::Add(add) if add.data_change => {
-                    let file = LoggedFile {
-                        path: &add.path,
-                        size: add.size,
-                        stats: add.stats.as_deref(),
-                        has_deletes: add.deletion_vector.is_some(),
-                    };
-                    added.push(file.to_data_file(&table.group, dir)?);
+                Action::Add(add) => adds.push(add),
+                Action::Remove(_) => removed += 1,
+                Action::CommitInfo(info) if info.operation.as_deref() == Some("OPTIMIZE") => {
+                    rewrite = Operation::Replace
                 }
-                Action::Add(_) | Action::Remove(_) => return Ok(None),
                 _ => {}
             }
         }
+        if removed > 0 {
+            commits.more_files += adds.len() as i64 - removed;
+            commits.rewrite = commits.rewrite.max(Some(rewrite));
+            continue;
+        }
+        for Add { path, size, stats, deletion_vector, data_change, .. } in &adds {
+            if *data_change {
+                let file =
+                    LoggedFile { path, size: *size, stats: stats.as_deref(), has_deletes: deletion_vector.is_some() };
+                commits.appended.push(file.to_data_file(&table.group, dir)?);
+                commits.more_files += 1;
+            } else {
+                commits.rewrite = commits.rewrite.max(Some(Operation::Replace));
+            }
+        }
     }
-    Ok(Some(added))
+    Ok(Some(commits))
 }
 
 /// A file as the Delta log describes it.

@@ -106,8 +106,28 @@ pub(crate) struct NewSnapshot {
     pub(crate) added: Totals,
     /// The files, rows and bytes of the whole snapshot.
     pub(crate) total: Totals,
-    /// Whether it lacks files of the snapshot before it.
-    pub(crate) removes: bool,
+    pub(crate) operation: Operation,
+}
+
+/// How a snapshot differs from the snapshot before it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Operation {
+    /// It has further files.
+    Append,
+    /// It has the same rows in other files.
+    Replace,
+    /// It has other files, and may lack rows.
+    Overwrite,
+}
+
+impl Operation {
+    fn as_str(self) -> &'static str {
+        match self {
+            Self::Append => "append",
+            Self::Replace => "replace",
+            Self::Overwrite => "overwrite",
+        }
+    }
 }
 
 /// The number of files, and the sums of their rows and bytes.
@@ -262,7 +282,7 @@ impl Metadata {
     ) {
         let (id, timestamp_ms) = (new.id, self.last_updated_ms);
         let mut summary = BTreeMap::from([
-            ("operation".to_owned(), if new.removes { "overwrite" } else { "append" }.to_owned()),
+            ("operation".to_owned(), new.operation.as_str().to_owned()),
             (DELTA_VERSION.to_owned(), self.properties[DELTA_VERSION].clone()),
         ]);
         summary.extend(

@@ -753,3 +753,23 @@ fn proposed_documents_are_recognized_by_their_names() {
         assert!(!is_proposed_metadata(other), "{other}");
     }
 }
+
+#[tokio::test]
+async fn new_rows_are_an_append_also_if_an_optimization_has_replaced_their_files_meanwhile() {
+    let store: Arc<dyn ObjectStore> = Arc::new(InMemory::new());
+    let (warehouse, reader) = (warehouse(Arc::clone(&store)).await, MetadataReader(store));
+    let mut table = warehouse.table(&iceberg(group())).await.expect("a table");
+    for offset in [0, 2, 4] {
+        crate::optimize::flush(&mut table, offset).await;
+        if offset == 4 {
+            crate::optimize::rewrite(&mut table).await.expect("an optimization");
+        }
+        table.publish_iceberg().await.expect("published");
+    }
+    let document = assert_published(&reader, &mut table).await;
+    let snapshots = document["snapshots"].as_array().expect("snapshots");
+    let summaries = snapshots.iter().map(|it| ["operation", "total-records"].map(|key| it["summary"][key].as_str()));
+    let expected = [["append", "2"], ["append", "4"], ["append", "6"], ["replace", "6"]];
+    assert_eq!(summaries.collect::<Vec<_>>(), expected.map(|it| it.map(Some)));
+    assert_eq!(reader.files(&snapshots[2]).await.values().sum::<i64>(), 6);
+}
