@@ -5,7 +5,6 @@ import concurrent.futures
 import contextlib
 import json
 import os
-import re
 import time
 
 import kafka
@@ -441,12 +440,12 @@ def test_a_purge_erases_the_rejected_messages_of_its_records_and_no_others(grana
     whole = [{"id": 42, "at": TIME, "n": "many"}, {"id": 7, "at": TIME, "n": 42, "note": "new"}]
     broker.send(topic := broker.create_topic(), [*whole, b'{"id": 42, "at', b'{"id": 1420, "at'])
     granary.define(f"{group(name)} WITH (offline = {has_history})", source(name, topic))
-    offsets = lambda: granary.wait(name) and sorted(re.findall(r"'offset': (\d+)", str(granary.run("scan", f"{name}_in_rejected"))))
-    assert offsets() == ["0", "1", "2", "3"]
+    offsets = lambda: granary.wait(name) and sorted(int(it["record"]["offset"]) for it in granary.run("scan", f"{name}_in_rejected"))
+    assert offsets() == [0, 1, 2, 3]
     granary.run("purge", name, "--record=42", "--yes")
-    assert offsets() == ["1", "3"]
+    assert offsets() == [1, 3]
     granary.source("reset", name, "--start=beginning")
-    assert offsets() == ["1", "1", "3", "3"]
+    assert offsets() == [1, 1, 3, 3]
     if has_history:
         assert {it["offset"] for it in granary.sql(f'SELECT * FROM "{name}_in_rejected$raw"')} == {1, 3}
 
@@ -508,7 +507,7 @@ def test_an_old_message_stops_the_source_if_the_list_of_a_later_purge_is_displac
         granary.wait_for("listed", "stopped", reason)
         assert [it["n"] for it in granary.sql("SELECT n FROM listed ORDER BY n")] == numbers
 
-    broker.send(topic := broker.create_topic(), [*events(range(4)), *events([5], note="new")])
+    broker.send(topic := broker.create_topic(), [*events(range(4)), *events([8], note="new")])
     granary.define(group("listed"), source("listed", topic))
     granary.wait("listed")
     granary.source("pause", "listed")
@@ -531,7 +530,7 @@ def test_an_old_message_stops_the_source_if_the_list_of_a_later_purge_is_displac
     check_stop("has lost the list of the records that were purged", [3, 4])
     purge(1)
     granary.source("resume", "listed")
-    assert granary.numbers("listed") == [0, 3, 3, 4, 4, 5]
+    assert granary.numbers("listed") == [0, 3, 3, 4, 4, 8]
 
 
 def test_a_purged_record_does_not_come_back_under_another_identifier(granary, broker, cluster):

@@ -114,9 +114,7 @@ impl Tail<'_> {
             .replace(changes.table_changed_at_us)
             .is_some_and(|it| it != changes.table_changed_at_us)
         {
-            tracing::warn!(
-                "the table has changed: unless that was a load, the group may have changed without events"
-            );
+            tracing::warn!("the table has changed: unless that was a load, the group may have changed without events");
         }
         if let Some(file) = self.args.position_file.clone() {
             let position = changes.position.clone();

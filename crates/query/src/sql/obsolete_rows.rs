@@ -11,7 +11,6 @@ use futures::TryStreamExt;
 use granary_offline_store::{EVENT_TIME, ReplacedRows, WRITE_STAMP};
 use granary_types::schedule::PERIOD_END;
 use granary_types::{ApiError, ErrorKind, FeatureGroup};
-use granary_windows::record_hash;
 
 use super::Session;
 use crate::Error;
@@ -26,7 +25,6 @@ pub struct ObsoleteRows {
     pub replaced: ReplacedRows,
     /// The keys that no run has values for.
     pub keys: Vec<String>,
-    /// The keys with replaced rows.
     pub(crate) changed: Vec<ChangedKey>,
     memory: MemoryReservation,
 }
@@ -34,7 +32,7 @@ pub struct ObsoleteRows {
 /// A key with replaced rows.
 #[derive(Debug)]
 pub(crate) struct ChangedKey {
-    pub(crate) hash: u64,
+    pub(crate) text: String,
     /// The event time of the first such row.
     pub(crate) from_us: i64,
     /// Whether it is among [`ObsoleteRows::keys`].
@@ -51,6 +49,11 @@ struct Key {
 }
 
 impl ObsoleteRows {
+    /// The keys with replaced rows.
+    pub fn changed_keys(&self) -> Vec<String> {
+        self.changed.iter().map(|key| key.text.clone()).collect()
+    }
+
     /// Leaves out the replaced rows before the event time `from_us`.
     pub(crate) async fn find(
         session: Session,
@@ -91,8 +94,8 @@ impl ObsoleteRows {
 
     /// Returns the bytes that the key takes.
     fn add(&mut self, Key { text, last_time_us, first_replaced_us, has_values }: Key) -> usize {
-        let (is_gone, bytes) = (last_time_us.is_some() && !has_values, KEY_BYTES + text.len());
-        let changed = |from_us| ChangedKey { hash: record_hash(text.as_bytes()), from_us, is_gone };
+        let (is_gone, bytes) = (last_time_us.is_some() && !has_values, KEY_BYTES + 2 * text.len());
+        let changed = |from_us| ChangedKey { text: text.clone(), from_us, is_gone };
         self.changed.extend(first_replaced_us.map(changed));
         self.keys.extend(is_gone.then_some(text));
         if is_gone || first_replaced_us.is_some() { bytes } else { 0 }

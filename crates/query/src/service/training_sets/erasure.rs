@@ -114,10 +114,9 @@ impl Inner {
         rows: &ObsoleteRows,
     ) -> Result<(), Error> {
         self.migrate_sets_with(&|set| reads_group(set, view.id.0)).await?;
-        let cut_offs = rows
-            .changed
-            .iter()
-            .map(|key| (key.hash, CutOffs { first: key.from_us, last: i64::MAX, is_erased: key.is_gone }));
+        let cut_offs = rows.changed.iter().map(|key| {
+            (record_hash(key.text.as_bytes()), CutOffs { first: key.from_us, last: i64::MAX, is_erased: key.is_gone })
+        });
         let keys = [(view.id.0, Keys { affected: cut_offs.collect() })].into();
         self.put_note(&Note { group: view.id.0, found_nothing: rows.changed.is_empty(), keys }).await
     }

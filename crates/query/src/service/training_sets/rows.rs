@@ -10,6 +10,7 @@ use arrow::ipc::CompressionType;
 use arrow::ipc::reader::StreamReader;
 use arrow::ipc::writer::{IpcWriteOptions, StreamWriter};
 use granary_proto::v1::SavedTrainingSet;
+use granary_runtime::{Runtime, TaskKind};
 use granary_types::{ApiError, ErrorKind};
 use object_store::ObjectStoreExt;
 use object_store::buffered::{BufReader, BufWriter};
@@ -22,9 +23,11 @@ use crate::service::Inner;
 const HEADER_BYTES: u64 = 12;
 const READ_BYTES: usize = 8 << 20;
 
-/// Writes a new object for a set.
+/// Writes a new object for a set. Aborts the upload if it is dropped before its end.
 pub(super) struct RowWriter {
-    out: BufWriter,
+    runtime: Runtime,
+    /// `None` from [`Self::finish`] on.
+    out: Option<BufWriter>,
     object: u64,
     rows: u64,
 }
@@ -49,7 +52,7 @@ impl Inner {
     pub(super) fn write_rows(&self, set: &SavedTrainingSet) -> Result<RowWriter, Error> {
         let object = self.runtime.random_id() as u64 | 1;
         let out = BufWriter::new(Arc::clone(&self.warehouse.object_store()), self.rows_path(set, object)?);
-        Ok(RowWriter { out: out.with_max_concurrency(2), object, rows: 0 })
+        Ok(RowWriter { runtime: self.runtime.clone(), out: Some(out.with_max_concurrency(2)), object, rows: 0 })
     }
 
     pub(super) async fn read_rows(&self, set: &SavedTrainingSet) -> Result<RowReader, Error> {
@@ -72,7 +75,7 @@ impl RowWriter {
         let piece =
             [&(stream.len() as u64).to_le_bytes()[..], &crc32fast::hash(&stream).to_le_bytes(), &stream].concat();
         self.rows += rows.num_rows() as u64;
-        Ok(self.out.put(piece.into()).await?)
+        Ok(self.out.as_mut().expect("the writer is not finished").put(piece.into()).await?)
     }
 
     /// Completes the object, and returns the set with these rows.
@@ -80,8 +83,19 @@ impl RowWriter {
         if self.rows == 0 {
             self.write(&RecordBatch::new_empty(schema)).await?;
         }
-        self.out.shutdown().await.map_err(unreachable_store)?;
+        self.out.take().expect("the writer is not finished").shutdown().await.map_err(unreachable_store)?;
         Ok(SavedTrainingSet { rows: self.rows, rows_object: self.object, ..set })
+    }
+}
+
+impl Drop for RowWriter {
+    fn drop(&mut self) {
+        let Some(mut out) = self.out.take() else { return };
+        self.runtime.spawn(TaskKind::Request, "abort an upload", async move {
+            if let Err(error) = out.abort().await {
+                tracing::debug!(%error, "abort the upload of a training set's rows");
+            }
+        });
     }
 }
 
