@@ -3,36 +3,12 @@
 //! The feed is no object of its own. Offsets order the events of the change logs, the load history orders loads and
 //! erasures, and each file has the version that has added it. So a position outlives optimizations and the log.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 
-use deltalake_core::kernel::Action;
 use futures::future::BoxFuture;
-use serde::{Deserialize, Serialize};
 
 use crate::file_tags::FileTags;
-use crate::{Error, LoadHistory, OfflineTable, PastLoad};
-
-/// All changes up to one version of a table. The default is before all changes.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct FeedPosition {
-    /// The version.
-    pub version: u64,
-    /// The last event of each stream, by the text in `granary_stream`.
-    pub offsets: BTreeMap<String, i64>,
-    /// The rows that are from no change log.
-    pub loads: LoadPosition,
-    loss_accepted_at_ms: Option<u64>,
-}
-
-/// The loads and erasures up to one version of a table.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct LoadPosition {
-    /// How many documents the load history has had.
-    pub documents: i64,
-    /// The latest write stamp in the table. Later loads have later stamps, unless they are [`LoadHistory::overlapping`].
-    pub stamp: i64,
-}
+use crate::{Error, FeedPosition, LoadHistory, LoadPosition, OfflineTable, PastLoad};
 
 /// The changes after a position.
 #[derive(Debug, Clone, Default)]
@@ -120,18 +96,5 @@ impl OfflineTable {
     fn paths_with(&self, is_wanted: impl Fn(FileTags) -> bool) -> Result<Vec<String>, Error> {
         let files = self.delta.snapshot()?.log_data();
         Ok(files.iter().filter(|file| is_wanted(FileTags::of(file))).map(|file| file.path().into_owned()).collect())
-    }
-}
-
-/// Gives the new files among the actions of a commit the version of that commit.
-pub(crate) fn tag_new_files(actions: &mut [Action], version: u64) {
-    for action in actions {
-        if let Action::Add(add) = action
-            && add.data_change
-        {
-            add.tags
-                .get_or_insert_default()
-                .extend(FileTags { added_in: Some(version), ..FileTags::default() }.to_map());
-        }
     }
 }

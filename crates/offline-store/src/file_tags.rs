@@ -12,7 +12,7 @@ use std::collections::HashMap;
 use arrow::array::AsArray;
 use arrow::compute::{cast, max};
 use arrow::datatypes::{DataType, Int64Type};
-use deltalake_core::kernel::LogicalFileView;
+use deltalake_core::kernel::{Action, LogicalFileView};
 use granary_types::{FeatureGroup, WriteStamp};
 use parquet::arrow::arrow_reader::ArrowReaderMetadata;
 use parquet::arrow::arrow_reader::statistics::StatisticsConverter;
@@ -120,6 +120,19 @@ impl FileTags {
     }
 }
 
+/// Gives the new files among the actions of a commit the version of that commit.
+pub(crate) fn tag_new_files(actions: &mut [Action], version: u64) {
+    for action in actions {
+        if let Action::Add(add) = action
+            && add.data_change
+        {
+            add.tags
+                .get_or_insert_default()
+                .extend(FileTags { added_in: Some(version), ..FileTags::default() }.to_map());
+        }
+    }
+}
+
 /// The stamp of a file's rows that have none. `None` if Granary wrote the file.
 pub(crate) fn import_stamp(file: &LogicalFileView) -> Option<WriteStamp> {
     match FileTags::of(file) {
@@ -176,6 +189,7 @@ mod tests {
             FileTags { latest_stamp: Some(WriteStamp(1)), ..FileTags::default() },
             FileTags { latest_import: Some(WriteStamp(2)), latest_stamp: Some(WriteStamp(3)), ..FileTags::default() },
             FileTags {
+                added_in: Some(9),
                 imported_at: Some(WriteStamp(u64::MAX)),
                 latest_stamp: Some(WriteStamp(u64::MAX)),
                 latest_import: None,

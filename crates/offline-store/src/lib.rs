@@ -35,6 +35,7 @@ mod erasure;
 mod error;
 mod event_time_bounds;
 mod feed;
+mod feed_position;
 mod file_check;
 mod file_tags;
 mod file_writer;
@@ -72,7 +73,8 @@ mod witness;
 
 pub use erasure::{ErasureSummary, RemainingFile, ReplacedRows, RowTest};
 pub use error::Error;
-pub use feed::{Changes, FeedPosition, LoadPosition};
+pub use feed::Changes;
+pub use feed_position::{FeedPosition, LoadPosition};
 pub use iceberg::is_proposed_metadata;
 pub use import::{
     ImportReport, ImportSummary, ImportedContent, ImportedFile, OutsideFile, RejectedFiles, is_data_file,

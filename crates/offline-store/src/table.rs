@@ -30,8 +30,7 @@ use object_store::path::Path;
 use parking_lot::Mutex;
 use url::Url;
 
-use crate::feed::tag_new_files;
-use crate::file_tags::FileTags;
+use crate::file_tags::{FileTags, tag_new_files};
 use crate::markers::Markers;
 use crate::parquet_file::WrittenFile;
 use crate::schema::{arrow_schema, delta_columns, evolved_columns};

@@ -182,12 +182,6 @@ impl WindowView {
         self.expressions().flat_map(|expression| &expression.variables)
     }
 
-    /// Whether the view's key is made of the key of its source.
-    pub fn has_key_of(&self, source: &crate::FeatureGroup) -> bool {
-        let variables = self.keys.iter().flat_map(|key| &key.variables);
-        variables.map(|it| it.ordinal).eq(source.key_features().map(|feature| feature.ordinal))
-    }
-
     /// The ordinal of the feature of an aggregate.
     pub fn ordinal_of(&self, aggregate: usize) -> FeatureOrdinal {
         FeatureOrdinal((self.keys.len() + aggregate) as u16)

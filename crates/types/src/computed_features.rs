@@ -29,6 +29,14 @@ impl Variable {
     }
 }
 
+impl WindowView {
+    /// Whether the view's key is made of the key of its source.
+    pub fn has_key_of(&self, source: &FeatureGroup) -> bool {
+        let variables = self.keys.iter().flat_map(|key| &key.variables);
+        variables.map(|it| it.ordinal).eq(source.key_features().map(|feature| feature.ordinal))
+    }
+}
+
 impl FeatureGroup {
     /// Refuses an operation that only stored features support. `what` completes "a view cannot be", such as `written
     /// to`.

@@ -17,6 +17,7 @@ use granary_types::StreamId;
 use granary_types::invariants::{Invariant, check};
 use granary_types::mutants::{Mutant, is_planted};
 
+use crate::file_tags::tag_new_files;
 use crate::table::append_operation;
 use crate::{Error, OfflineTable, WrittenFile};
 
@@ -129,7 +130,7 @@ impl OfflineTable {
             Transaction::new(offset.stream, version)
         });
         let mut actions: Vec<Action> = files.iter().map(|file| Action::Add(file.to_add())).collect();
-        crate::feed::tag_new_files(&mut actions, self.followed_version() + 1);
+        tag_new_files(&mut actions, self.followed_version() + 1);
         // A flush that was followed has recorded these.
         if self.last_flush.is_none() {
             actions.extend(self.other_writer_actions(&actions).await?);

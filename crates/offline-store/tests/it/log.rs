@@ -44,7 +44,7 @@ async fn a_pin_of_the_first_release_must_keep_only_the_part_of_the_log_that_its_
         table.refresh().await.expect("the newest version");
         match version {
             4 => {
-                let pin = object_store::path::Path::from("_granary/pins/set.json");
+                let pin = Path::from("_granary/pins/set.json");
                 table.delta().object_store().put(&pin, "[4]".into()).await.expect("pinned");
                 idle = table.clone();
             }

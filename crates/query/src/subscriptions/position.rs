@@ -159,6 +159,7 @@ mod tests {
     fn a_position_has_its_golden_text_and_no_part_of_the_text_is_a_position() {
         let streams = [("a-1-1".to_owned(), Progress { sequence: 3, stamp: 4, complete_until_us: 5 })].into();
         let position = Position {
+            loads: None,
             group: 1,
             group_created_at_ms: 2,
             streams,
