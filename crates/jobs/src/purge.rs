@@ -5,7 +5,7 @@ mod rejected_messages;
 mod scheduled_views;
 mod serving_logs;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 use std::time::{Duration, UNIX_EPOCH};
 
@@ -74,6 +74,8 @@ struct Purge<'a> {
     /// The catalog at the beginning.
     before: Arc<CatalogView>,
     former: FormerBackups,
+    /// The canonical identifiers.
+    records: HashSet<&'a str>,
     mentions: Arc<Mentions>,
     /// The last erasure of each shard, which covers the earlier erasures.
     erasures: BTreeMap<ShardId, ErasurePoint>,
@@ -160,9 +162,10 @@ impl Context {
         let before = Arc::clone(&self.catalog.borrow());
         before.check_no_restore()?;
         let former = self.former_backups().await;
-        let mentions = Arc::new(Mentions::of(targets.iter().flat_map(|target| &target.records).map(String::as_str)));
-        let mut purge =
-            Purge { job, before, former, mentions, erasures: BTreeMap::new(), receipt: PurgeReceipt::default() };
+        let canonical: HashSet<_> = targets.iter().flat_map(|target| &target.records).map(String::as_str).collect();
+        let (mentions, erasures, receipt) =
+            (Arc::new(Mentions::of(canonical.clone())), BTreeMap::new(), PurgeReceipt::default());
+        let mut purge = Purge { job, before, former, records: canonical, mentions, erasures, receipt };
         if let Some(newest) = targets.iter().rfind(|it| it.group.takes_sources()) {
             // "007" is the record 7 of a group with numbers, but a later group of the name may have texts.
             self.tell_sources(job, &newest.group, &newest.records.iter().chain(records).collect()).await?;

@@ -7,6 +7,7 @@
 //! * `scheduled_query` plans the query of a scheduled view, and `scheduled_runs` runs it.
 //! * `footer_cache` keeps the footers of Parquet files between queries.
 
+mod column_origins;
 mod engine;
 mod event_time_order;
 mod footer_cache;

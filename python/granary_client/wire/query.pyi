@@ -134,7 +134,7 @@ class TrainingSetOptions(_message.Message):
     def __init__(self, cut_off_column: _Optional[str] = ..., joins: _Optional[_Iterable[_Union[JoinedFeatureGroup, _Mapping]]] = ..., only_written_by_cut_off: _Optional[bool] = ..., feature_service: _Optional[str] = ..., feature_service_version: _Optional[int] = ..., save: _Optional[_Union[SaveOptions, _Mapping]] = ..., no_wait: _Optional[bool] = ...) -> None: ...
 
 class SavedTrainingSet(_message.Message):
-    __slots__ = ("name", "labels", "cut_off_column", "joins", "feature_group_ids", "only_written_by_cut_off", "feature_service", "feature_service_version", "rows", "created_by", "created_at_ms", "pinned", "lost_because", "id", "label_versions", "version_times_us", "view_ids", "statement", "labels_crc32", "rows_object", "label_columns")
+    __slots__ = ("name", "labels", "cut_off_column", "joins", "feature_group_ids", "only_written_by_cut_off", "feature_service", "feature_service_version", "rows", "created_by", "created_at_ms", "pinned", "lost_because", "id", "label_versions", "version_times_us", "view_ids", "statement", "labels_crc32", "rows_object", "label_columns", "label_origins")
     class LabelVersionsEntry(_message.Message):
         __slots__ = ("key", "value")
         KEY_FIELD_NUMBER: _ClassVar[int]
@@ -156,6 +156,13 @@ class SavedTrainingSet(_message.Message):
         key: int
         value: int
         def __init__(self, key: _Optional[int] = ..., value: _Optional[int] = ...) -> None: ...
+    class LabelOriginsEntry(_message.Message):
+        __slots__ = ("key", "value")
+        KEY_FIELD_NUMBER: _ClassVar[int]
+        VALUE_FIELD_NUMBER: _ClassVar[int]
+        key: str
+        value: str
+        def __init__(self, key: _Optional[str] = ..., value: _Optional[str] = ...) -> None: ...
     NAME_FIELD_NUMBER: _ClassVar[int]
     LABELS_FIELD_NUMBER: _ClassVar[int]
     CUT_OFF_COLUMN_FIELD_NUMBER: _ClassVar[int]
@@ -177,6 +184,7 @@ class SavedTrainingSet(_message.Message):
     LABELS_CRC32_FIELD_NUMBER: _ClassVar[int]
     ROWS_OBJECT_FIELD_NUMBER: _ClassVar[int]
     LABEL_COLUMNS_FIELD_NUMBER: _ClassVar[int]
+    LABEL_ORIGINS_FIELD_NUMBER: _ClassVar[int]
     name: str
     labels: str
     cut_off_column: str
@@ -198,7 +206,8 @@ class SavedTrainingSet(_message.Message):
     labels_crc32: int
     rows_object: int
     label_columns: int
-    def __init__(self, name: _Optional[str] = ..., labels: _Optional[str] = ..., cut_off_column: _Optional[str] = ..., joins: _Optional[_Iterable[_Union[JoinedFeatureGroup, _Mapping]]] = ..., feature_group_ids: _Optional[_Iterable[int]] = ..., only_written_by_cut_off: _Optional[bool] = ..., feature_service: _Optional[str] = ..., feature_service_version: _Optional[int] = ..., rows: _Optional[int] = ..., created_by: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., pinned: _Optional[bool] = ..., lost_because: _Optional[str] = ..., id: _Optional[str] = ..., label_versions: _Optional[_Mapping[int, int]] = ..., version_times_us: _Optional[_Mapping[int, int]] = ..., view_ids: _Optional[_Mapping[int, int]] = ..., statement: _Optional[_Union[_feature_store_pb2.ServiceStatement, _Mapping]] = ..., labels_crc32: _Optional[int] = ..., rows_object: _Optional[int] = ..., label_columns: _Optional[int] = ...) -> None: ...
+    label_origins: _containers.ScalarMap[str, str]
+    def __init__(self, name: _Optional[str] = ..., labels: _Optional[str] = ..., cut_off_column: _Optional[str] = ..., joins: _Optional[_Iterable[_Union[JoinedFeatureGroup, _Mapping]]] = ..., feature_group_ids: _Optional[_Iterable[int]] = ..., only_written_by_cut_off: _Optional[bool] = ..., feature_service: _Optional[str] = ..., feature_service_version: _Optional[int] = ..., rows: _Optional[int] = ..., created_by: _Optional[str] = ..., created_at_ms: _Optional[int] = ..., pinned: _Optional[bool] = ..., lost_because: _Optional[str] = ..., id: _Optional[str] = ..., label_versions: _Optional[_Mapping[int, int]] = ..., version_times_us: _Optional[_Mapping[int, int]] = ..., view_ids: _Optional[_Mapping[int, int]] = ..., statement: _Optional[_Union[_feature_store_pb2.ServiceStatement, _Mapping]] = ..., labels_crc32: _Optional[int] = ..., rows_object: _Optional[int] = ..., label_columns: _Optional[int] = ..., label_origins: _Optional[_Mapping[str, str]] = ...) -> None: ...
 
 class TrainingSetName(_message.Message):
     __slots__ = ("name",)

@@ -69,7 +69,7 @@ impl Context {
             };
             purge.job.step("search the scheduled views");
             let mut rows = self.query.obsolete_rows(view, from_us).await?;
-            self.query.note_obsolete_rows(view, &rows).await?;
+            self.query.note_obsolete_rows(view, &rows, &purge.records).await?;
             self.erase_in_statistics(view, &rows.changed_keys()).await?;
             let target = Target { group: Arc::clone(view), records: std::mem::take(&mut rows.keys) };
             self.erase_target(purge, &target, Some(rows.replaced.clone())).await?;

@@ -1,6 +1,7 @@
 //! What jobs need from the query service: its threads, memory and temporary files, the history of a group, and the
 //! statistics and saved training sets, which must follow a change of a table.
 
+use std::collections::HashSet;
 use std::ops::RangeInclusive;
 use std::sync::Arc;
 
@@ -215,8 +216,9 @@ impl QueryHandle {
         &'a self,
         view: &'a FeatureGroup,
         rows: &'a ObsoleteRows,
+        records: &'a HashSet<&'a str>,
     ) -> BoxFuture<'a, Result<(), Error>> {
-        Box::pin(self.0.note_obsolete_rows(view, rows))
+        Box::pin(self.0.note_obsolete_rows(view, rows, records))
     }
 
     /// Takes all that was noted out of the saved training sets. Returns the names of the sets that are lost by that.

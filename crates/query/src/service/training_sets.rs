@@ -9,6 +9,7 @@ mod rewrite;
 mod rows;
 pub(super) mod saved;
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use arrow::array::RecordBatch;
@@ -50,6 +51,8 @@ pub(super) struct PreparedJoin {
     groups: Vec<JoinedGroup>,
     /// The expressions of the feature service.
     statement: Option<ServiceStatement>,
+    /// As in the saved set.
+    label_origins: BTreeMap<String, String>,
 }
 
 type Batches = BoxStream<'static, Result<RecordBatch, Error>>;
@@ -103,7 +106,8 @@ impl Inner {
             };
             self.wait_for_join(&caller, &mut options, &spine_sql, &response).await?;
             let join = self.prepare_join("point_in_time_join", &caller, options, cancellation).await?;
-            let spine = join.session.physical_plan(&spine_sql).await?;
+            let (spine, label_origins) = join.session.plan_with_origins(&spine_sql).await?;
+            let join = PreparedJoin { label_origins, ..join };
             if join.options.save.is_none() {
                 return self.join(join, spine, response).await;
             }
@@ -184,7 +188,15 @@ impl Inner {
         }
         note_uses(&session, &options, &groups);
         let statement = statement_of(session.access().visible(), &options);
-        Ok(PreparedJoin { method, caller: caller.for_job()?, session, options, groups, statement })
+        Ok(PreparedJoin {
+            method,
+            caller: caller.for_job()?,
+            session,
+            options,
+            groups,
+            statement,
+            label_origins: BTreeMap::new(),
+        })
     }
 
     /// Opens the tables, and starts to join them to a spine.
@@ -210,10 +222,11 @@ impl Inner {
             let (method, caller, options, labels) =
                 (join.method, join.caller.clone(), join.options.clone(), spine.schema());
             let label_tables = join.session.opened_versions().await;
+            let label_origins = join.label_origins.clone().into_iter().collect();
             let RunningJoin { plan, result, mut rows } = self.start_join(join, spine).await?;
             let mut saving = match self.new_set(&caller, &options, &plan, label_tables)? {
                 Some(set) => {
-                    let set = SavedTrainingSet { label_columns: labels.fields().len() as u32, ..set };
+                    let set = SavedTrainingSet { label_columns: labels.fields().len() as u32, label_origins, ..set };
                     Some(Saving { samples: Samples::new(plan, &labels)?, writer: self.write_rows(&set)?, set })
                 }
                 None => None,

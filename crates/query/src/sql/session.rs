@@ -4,6 +4,7 @@
 
 mod views;
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::Arc;
 
@@ -35,6 +36,7 @@ use granary_sql::rewrite::nan_texts;
 use granary_sql::{CATALOG, SCHEMA, native, workarounds};
 use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupId, suggest};
 
+use super::column_origins::renamed_columns;
 use crate::tables::open_tables::{QueryTables, Scannable};
 use crate::tables::table_name::TableName;
 use crate::tables::time_travel;
@@ -97,8 +99,28 @@ impl Session {
 
     /// Plans a query.
     pub(crate) async fn physical_plan(&self, sql: &str) -> Result<Arc<dyn ExecutionPlan>, Error> {
+        Ok(self.physical_plan_with(sql, |_| ()).await?.0)
+    }
+
+    /// Plans a query. Also returns, by the name of each column that the query only renames, its name in the table.
+    pub(crate) async fn plan_with_origins(
+        &self,
+        sql: &str,
+    ) -> Result<(Arc<dyn ExecutionPlan>, BTreeMap<String, String>), Error> {
+        self.physical_plan_with(sql, renamed_columns).await
+    }
+
+    async fn physical_plan_with<T: Send>(
+        &self,
+        sql: &str,
+        inspect: fn(&LogicalPlan) -> T,
+    ) -> Result<(Arc<dyn ExecutionPlan>, T), Error> {
         // Some unknown columns are only noticed when the plan is optimized.
-        let plan = async { Ok(self.plan(sql).await?.create_physical_plan().await?) };
+        let plan = async {
+            let query = self.plan(sql).await?;
+            let found = inspect(query.logical_plan());
+            Ok((query.create_physical_plan().await?, found))
+        };
         long_calls::plan(Box::pin(plan)).await.map_err(|error| self.tables.explain_error(error))
     }
 

@@ -3,14 +3,14 @@
 //! Before a table loses its rows, a note says which keys of the group and of its views these rows have gone into. After all tables
 //! have lost them, each set removes or joins again its rows with these keys. So an interrupted purge forgets nothing.
 
-use std::collections::{BTreeMap, HashMap};
+use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::Arc;
 
 use futures::TryStreamExt;
 use granary_auth::Caller;
 use granary_proto::v1::SavedTrainingSet;
 use granary_sql::cancellation::Cancellation;
-use granary_types::{ApiError, ErrorKind, FeatureGroup, FeatureGroupStatus};
+use granary_types::{ApiError, ErrorKind, Feature, FeatureGroup, FeatureGroupStatus};
 use granary_views::TableEvent;
 use granary_windows::{Layout, record_hash};
 use object_store::path::Path;
@@ -86,10 +86,14 @@ impl Inner {
             if definition.has_key_of(group) {
                 keys = erased.clone();
             }
+            let is_in_key = |part: &Feature| {
+                definition.keys.iter().flat_map(|key| &key.variables).any(|it| it.ordinal == part.ordinal)
+            };
+            let has_identifier = group.key_features().all(is_in_key);
             let reach_us = Layout::of(definition).longest_window().reach() / 1_000 + 1;
             let mut add = |TableEvent { entity, event, .. }: TableEvent<'_>| {
                 let first = event.order.time.div_euclid(1_000);
-                let new = CutOffs { first, last: first + reach_us, is_erased: false };
+                let new = CutOffs { first, last: first + reach_us, is_erased: has_identifier };
                 let known = keys.affected.entry(record_hash(entity.as_bytes())).or_insert(new);
                 (known.first, known.last) = (known.first.min(new.first), known.last.max(new.last));
             };
@@ -107,15 +111,21 @@ impl Inner {
         self.put_note(&note).await
     }
 
-    /// Must be called while the table of a scheduled view still has these rows.
+    /// Must be called while the table of a scheduled view still has these rows. `records` are the purged identifiers.
     pub(in crate::service) async fn note_obsolete_rows(
         &self,
         view: &FeatureGroup,
         rows: &ObsoleteRows,
+        records: &HashSet<&str>,
     ) -> Result<(), Error> {
+        // Other people's labels may have a key that the view has lost, such as the shop whose only customer is erased.
+        let names_record = |key: &str| records.contains(key) || key.split('|').any(|part| records.contains(part));
         self.migrate_sets_with(&|set| reads_group(set, view.id.0)).await?;
         let cut_offs = rows.changed.iter().map(|key| {
-            (record_hash(key.text.as_bytes()), CutOffs { first: key.from_us, last: i64::MAX, is_erased: key.is_gone })
+            (
+                record_hash(key.text.as_bytes()),
+                CutOffs { first: key.from_us, last: i64::MAX, is_erased: key.is_gone && names_record(&key.text) },
+            )
         });
         let keys = [(view.id.0, Keys { affected: cut_offs.collect() })].into();
         self.put_note(&Note { group: view.id.0, found_nothing: rows.changed.is_empty(), keys }).await

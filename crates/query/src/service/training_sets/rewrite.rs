@@ -10,7 +10,7 @@ use futures::TryStreamExt;
 use granary_catalog::CatalogView;
 use granary_proto::signature::{key_name, split_key_name};
 use granary_proto::v1::{JoinedFeatureGroup, SavedTrainingSet};
-use granary_types::{ApiError, ErrorKind, EventTime, FeatureGroup, FeatureGroupId};
+use granary_types::{ApiError, ErrorKind, EventTime, Feature, FeatureGroup, FeatureGroupId};
 
 use super::erasure::{Keys, Note};
 use crate::Error;
@@ -36,16 +36,13 @@ struct Judge<'a> {
 impl<'a> Judge<'a> {
     /// Adds a note. The error says why the rows with the erased records cannot be found.
     fn add(&mut self, catalog: &'a CatalogView, note: &'a Note, labels: &RecordBatch) -> Result<(), String> {
-        let (set, mut is_joined) = (self.set, false);
+        let set = self.set;
         let known = |id: &u32| Some((&**catalog.group_by_id(FeatureGroupId(*id))?, note.keys.get(id)?));
         for ((join, _), index) in
             set.joins.iter().zip(&set.feature_group_ids).zip(0..).filter(|((_, id), _)| **id == note.group)
         {
             match known(set.view_ids.get(&index).unwrap_or(&note.group)) {
-                Some((group, keys)) => {
-                    is_joined |= group.id.0 == note.group;
-                    self.keys.push((group, join.spine_key_column.clone(), keys));
-                }
+                Some((group, keys)) => self.keys.push((group, join.spine_key_column.clone(), keys)),
                 None if note.found_nothing => {}
                 None => {
                     return Err(format!(
@@ -58,15 +55,18 @@ impl<'a> Judge<'a> {
         let Some((group, keys)) = known(&note.group).filter(|_| set.label_versions.contains_key(&note.group)) else {
             return Ok(());
         };
-        let name = key_name(group, "", "");
-        if split_key_name(group, &name).is_ok_and(|columns| labels::records(labels, group, &columns).is_ok()) {
-            self.keys.push((group, name, keys));
-        } else if !is_joined && !note.found_nothing {
+        let mut names = key_columns(set, group, labels);
+        names.retain(|name| {
+            split_key_name(group, name).is_ok_and(|columns| labels::records(labels, group, &columns).is_ok())
+        });
+        if names.is_empty() && !note.found_nothing {
+            let key = key_name(group, "", "");
             return Err(format!(
-                "a record was erased from {:?}, and the labels from there lack its key {name}",
+                "a record was erased from {:?}, and the labels from there lack its key {key}",
                 group.name
             ));
         }
+        self.keys.extend(names.into_iter().map(|name| (group, name, keys)));
         Ok(())
     }
 
@@ -87,6 +87,17 @@ impl<'a> Judge<'a> {
         }
         Ok(fates)
     }
+}
+
+/// The names under which labels have the key of a group. A query that reads the group twice has the key twice.
+fn key_columns(set: &SavedTrainingSet, group: &FeatureGroup, labels: &RecordBatch) -> Vec<String> {
+    let of_part = |part: &Feature| -> Vec<&str> {
+        let is_part = |name: &&String| set.label_origins.get(*name).unwrap_or(name).eq_ignore_ascii_case(&part.name);
+        labels.schema_ref().fields().iter().map(|field| field.name()).filter(is_part).map(String::as_str).collect()
+    };
+    let parts: Vec<_> = group.key_features().map(of_part).collect();
+    let count = parts.iter().map(Vec::len).min().unwrap_or(0);
+    (0..count).map(|index| parts.iter().map(|names| names[index]).collect::<Vec<_>>().join("+")).collect()
 }
 
 impl Inner {

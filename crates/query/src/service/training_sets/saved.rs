@@ -223,6 +223,7 @@ impl Inner {
                 }
                 set.labels.clear();
                 set.label_versions.clear();
+                set.label_origins.clear();
             }
             sets.push(set);
         }
