@@ -52,5 +52,5 @@ def test_the_command_line_has_every_rpc() -> None:
     commands = [file for file in ROOT.glob("crates/cli/src/commands/**/*.rs") if file.parent.name != "bench"]
     rust = code([*commands, ROOT / "crates/cli/src/client.rs", ROOT / "crates/client/src/ingest.rs"], r"//.*")
     methods = {rpc: re.sub(r"\B([A-Z])", r"_\1", rpc).lower() for rpc in RPCS}
-    used = {rpc for rpc, request in RPCS.items() if f".{methods[rpc]}(" in rust and request in rust}
+    used = {rpc for rpc, request in RPCS.items() if re.search(rf"(\.|Client::){methods[rpc]}[(,]", rust) and request in rust}
     assert RPCS.keys() - used == NOT_IN_THE_COMMAND_LINE.keys()
