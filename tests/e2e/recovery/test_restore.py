@@ -265,7 +265,7 @@ def test_what_a_survivor_has_beyond_the_backup_is_salvaged(story):
 
 def test_a_subscriber_continues_through_all_restores(story):
     events = story.events + tail(story.site, story.sites.directory / "position")
-    order = "WHERE granary_sequence IS NOT NULL ORDER BY id, granary_write_stamp"
+    order = "ORDER BY id, granary_write_stamp"
     history = story.site.offline.granary("sql", f'SELECT * FROM "{PEOPLE}$raw" {order}', "--wait", "--output=json")
     assert sorted(events, key=lambda event: event["id"]) == [json.loads(line) for line in history.splitlines()]
     assert len({event["granary_stream"] for event in events}) >= 6
