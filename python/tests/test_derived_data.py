@@ -157,3 +157,18 @@ def test_conditions_on_the_key_give_the_same_rows_as_a_filter_afterwards(empty_s
         for condition, ids in {"id = 3": [3], "id IN (1, 2, 4, 5)": [1, 2, 4, 5], "id < 1 OR id > 4": [0, 5]}.items():
             rows = store.sql(f"SELECT * FROM {table} WHERE {condition} ORDER BY id, at").dicts()
             assert rows == [it for it in everything if it["id"] in ids] != []
+
+
+@pytest.mark.parametrize("user", ["ana", "sso|ana", "corp\\ana"])
+def test_a_purge_removes_saved_rows_with_the_record_in_a_composite_key(empty_store, user):
+    store = empty_store
+    store.define("CREATE FEATURE GROUP visits (visitor String KEY, at Timestamp EVENT TIME, shop String)")
+    visits = store.feature_group("visits")
+    visits.put([{"visitor": it, "at": LAST - HOUR, "shop": "s"} for it in (user, "bo")])
+    store.define(f"""CREATE FEATURE VIEW pairs {DAILY} AS SELECT visitor, shop, count(*) AS n FROM visits
+        WHERE granary_event_time >= $start GROUP BY visitor, shop""")
+    store.feature_view("pairs").wait()
+    labels = pa.Table.from_pylist([{"visitor": it, "shop": "s", "t": now()} for it in (user, "bo")])
+    assert store.training_set(labels, ["pairs:n"], cut_off="t", name="pairs")["n"].to_pylist() == [1, 1]
+    visits.purge([user])
+    assert store.rebuild_training_set("pairs").arrow()["visitor"].to_pylist() == ["bo"]

@@ -119,7 +119,11 @@ impl Inner {
         records: &HashSet<&str>,
     ) -> Result<(), Error> {
         // Other people's labels may have a key that the view has lost, such as the shop whose only customer is erased.
-        let names_record = |key: &str| records.contains(key) || key.split('|').any(|part| records.contains(part));
+        let names_record = |key: &str| {
+            let parts = view.parse_identifier(key.to_owned()).and_then(|key| view.key_part_values(&key));
+            let mut parts = parts.iter().flatten().filter_map(|(_, part)| part.text());
+            records.contains(key) || parts.any(|part| records.contains(part.as_str()))
+        };
         self.migrate_sets_with(&|set| reads_group(set, view.id.0)).await?;
         let cut_offs = rows.changed.iter().map(|key| {
             (
