@@ -4,12 +4,16 @@
 //! slow reads together, each have a share that grows only while it is no larger than the free capacity. One such share
 //! stops at half of the capacity, and three stop at a quarter each. Network switches divide their buffers in this way
 //! (Choudhury and Hahne, "Dynamic queue length thresholds for shared-memory packet switches", 1998).
+//!
+//! The capacity is seconds of work if reads have many keys. So these take turns before anything is sent for them: nodes then get
+//! no work that is given up later, and the reads of few keys pass them.
 
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use futures::FutureExt;
 use granary_runtime::MemoryPressure;
 use granary_shard_client::Deadline;
 use granary_types::{Error, ErrorKind, ShardId};
@@ -19,6 +23,12 @@ use crate::{Context, WriteClass};
 
 /// A read counts as one request in flight per this many keys.
 const KEYS_PER_PERMIT: usize = 100;
+/// A read of more keys takes a turn.
+const KEYS_WITHOUT_TURN: usize = 16;
+/// The reads that have their turn have so many keys, or half as many as the router has permits if that is more.
+const KEYS_IN_TURN_MIN: usize = 8_192;
+/// A read with more time than this lets the reads with less time go first.
+const PATIENT_AFTER: Duration = Duration::from_secs(1);
 /// In a cluster with more shards than this, several shards have a share together.
 const WRITE_SHARES: usize = 1_024;
 /// However many shards there are, streams may have this many writes in flight to each shard.
@@ -39,6 +49,12 @@ pub(crate) struct Admission {
     /// Bounds the writes that all streams have in flight to each shard, so that they leave room for other requests.
     /// Each has the number of its permits.
     stream_writes: Box<[OnceLock<(Semaphore, usize)>]>,
+    /// A permit for each key of the reads that have their turn, and the number of these permits.
+    turns: (Arc<Semaphore>, usize),
+    /// As many permits, which patient reads need first. So they queue here, and not in front of the other reads.
+    patient_turns: Arc<Semaphore>,
+    /// How many permits of `requests` the reads hold that wait for their turn.
+    waiting_reads: AtomicUsize,
     /// How many permits of `requests` the slow reads hold.
     slow_reads: AtomicUsize,
     /// The same for stuck reads, which must leave room for the reads that are only slow.
@@ -64,9 +80,35 @@ impl Drop for ShareGuard<'_> {
     }
 }
 
+/// The turn of a read, which ends with the last clone. The default is no turn.
+#[derive(Clone, Default)]
+pub(crate) struct Turn(Option<Arc<[Option<OwnedSemaphorePermit>; 2]>>);
+
+impl Turn {
+    /// Lasts until a node has responded, or seems to hang.
+    pub(crate) async fn during<T>(self, call: impl Future<Output = T>) -> T {
+        let mut call = pin!(call);
+        if self.0.is_some()
+            && let Ok(response) = tokio::time::timeout(STUCK_AFTER, &mut call).await
+        {
+            return response;
+        }
+        drop(self);
+        call.await
+    }
+}
+
+fn too_many_reads_wait() -> Error {
+    Error::new(ErrorKind::Overloaded, "too many reads wait in the router")
+}
+
 impl Admission {
     pub(crate) fn new(requests_in_flight_max: usize) -> Self {
+        let keys_in_turn = KEYS_IN_TURN_MIN.max(requests_in_flight_max / 2);
         Self {
+            turns: (Arc::new(Semaphore::new(keys_in_turn)), keys_in_turn),
+            patient_turns: Arc::new(Semaphore::new(keys_in_turn)),
+            waiting_reads: AtomicUsize::new(0),
             requests: Arc::new(Semaphore::new(requests_in_flight_max)),
             stream_writes: (0..WRITE_SHARES).map(|_| OnceLock::new()).collect(),
             slow_reads: AtomicUsize::new(0),
@@ -85,6 +127,25 @@ impl Admission {
         let _queued = is_long.then(|| self.long_definitions_queue.try_acquire()).transpose().map_err(full)?;
         let turn = Arc::clone(if is_long { &self.long_definitions } else { &self.short_definitions }).acquire_owned();
         Ok(turn.await.expect("the semaphore is never closed"))
+    }
+
+    /// Waits for the turn of an admitted read, for half of its `time` at most, so that the other half is left for the read.
+    ///
+    /// # Errors
+    /// `Overloaded` after that time, and at once if too many reads wait.
+    pub(crate) async fn wait_for_turn(&self, keys: usize, time: Duration) -> Result<Turn, Error> {
+        if keys <= KEYS_WITHOUT_TURN {
+            return Ok(Turn::default());
+        }
+        let (turns, all) = &self.turns;
+        let _waiting =
+            self.add_to_share(&self.waiting_reads, keys.div_ceil(KEYS_PER_PERMIT)).ok_or_else(too_many_reads_wait)?;
+        let permits = u32::try_from(keys.min(*all)).unwrap_or(u32::MAX);
+        let take = |turns: &Arc<Semaphore>| Arc::clone(turns).acquire_many_owned(permits).map(Result::ok);
+        let turn =
+            async { [if time > PATIENT_AFTER { take(&self.patient_turns).await } else { None }, take(turns).await] };
+        let turn = tokio::time::timeout(time / 2, turn).await.map_err(|_| too_many_reads_wait())?;
+        Ok(Turn(Some(Arc::new(turn))))
     }
 
     /// Adds the permits of an admitted request to a share. `None` if the share is larger than the free capacity.
@@ -170,6 +231,10 @@ impl Context {
         if count == 0 || count > max {
             return Err(Error::invalid(format!("a read takes 1 to {max} keys, got {count}")));
         }
+        // It would get no turn, so it is refused before its keys cost anything.
+        if count > KEYS_WITHOUT_TURN && self.admission.waiting_reads.load(Ordering::Relaxed) > self.free_permits() {
+            return Err(too_many_reads_wait());
+        }
         self.admit(count.div_ceil(KEYS_PER_PERMIT))
     }
 
@@ -209,9 +274,33 @@ impl Context {
 
 #[cfg(test)]
 mod tests {
-    use futures::FutureExt;
-
     use super::*;
+
+    #[tokio::test]
+    async fn reads_of_many_keys_take_turns_and_reads_of_few_pass_them() {
+        let (admission, time) = (Admission::new(10), Duration::from_mins(10));
+        let first = admission.wait_for_turn(10 * KEYS_IN_TURN_MIN, time).await.expect("all permits");
+        let mut second = admission.wait_for_turn(2_000, time).boxed();
+        assert!((&mut second).now_or_never().is_none());
+        assert!(matches!(admission.wait_for_turn(100, time).now_or_never(), Some(Err(_))), "the share is full");
+        assert!(matches!(admission.wait_for_turn(KEYS_WITHOUT_TURN, time).now_or_never(), Some(Ok(_))));
+
+        tokio::select! {
+            () = first.during(std::future::pending()) => unreachable!(),
+            turn = second => assert!(turn.is_ok(), "a node that hangs ends a turn"),
+        }
+        let _held = admission.wait_for_turn(KEYS_IN_TURN_MIN, time).await.expect("all permits");
+        let refused = admission.wait_for_turn(100, Duration::from_millis(2)).await;
+        assert!(matches!(refused, Err(Error { kind: ErrorKind::Overloaded, .. })));
+
+        let admission = Admission::new(1_000);
+        let [first, mut patient, mut urgent] =
+            [time, time, PATIENT_AFTER].map(|it| admission.wait_for_turn(KEYS_IN_TURN_MIN, it).boxed());
+        let first = first.await;
+        assert!((&mut patient).now_or_never().is_none() && (&mut urgent).now_or_never().is_none());
+        drop(first);
+        assert!(patient.now_or_never().is_none() && matches!(urgent.now_or_never(), Some(Ok(_))));
+    }
 
     #[test]
     fn long_definitions_wait_in_a_bounded_queue_that_short_definitions_pass() {

@@ -35,6 +35,7 @@ use granary_types::{
 use self::response_size::ResponseSize;
 use self::views::{CutOff, ViewReader};
 use crate::access::refuse_if_all_forbidden;
+use crate::admission::Turn;
 use crate::attempts::Attempts;
 use crate::batching::merged_reads::{AppliedRow, KeysToRead, ShardKey};
 use crate::batching::read_batcher::ReadResult;
@@ -386,14 +387,17 @@ impl BatchRead {
     /// keys without a result are refused earlier.
     ///
     /// # Errors
-    /// Those of [`Router::reserve_response`].
+    /// `Overloaded` if the read gets no turn; those of [`Router::reserve_response`].
     pub(crate) async fn run(&mut self, router: &Router, timeout: Option<Duration>) -> Result<(), Error> {
         if let Err(error) = self.consistency.check_cluster(router) {
             self.pending.drain(..).for_each(|key| self.keys[key].error = Some(error.clone()));
             return Ok(());
         }
-        let count = self.keys.len();
-        if let Some(result) = router.context.limit_slow_read(count, pin!(self.run_with_retries(router, timeout))).await
+        let (context, count) = (&router.context, self.keys.len());
+        let deadline = context.deadline(timeout);
+        let time = deadline.0.saturating_duration_since(context.runtime.instant());
+        let turn = context.admission.wait_for_turn(count, time).await?;
+        if let Some(result) = context.limit_slow_read(count, pin!(self.run_with_retries(router, turn, deadline))).await
         {
             return result;
         }
@@ -409,13 +413,12 @@ impl BatchRead {
     }
 
     /// Repeats attempts until every key has a result or the deadline passes.
-    async fn run_with_retries(&mut self, router: &Router, timeout: Option<Duration>) -> Result<(), Error> {
+    async fn run_with_retries(&mut self, router: &Router, turn: Turn, deadline: Deadline) -> Result<(), Error> {
         let context = &router.context;
-        let deadline = context.deadline(timeout);
         let mut attempts = Attempts::new(&context.settings);
-        let mut is_first = true;
+        let mut first_turn = Some(turn);
         while !self.pending.is_empty() {
-            let retry = self.attempt_reads(router, std::mem::take(&mut is_first), deadline).await;
+            let retry = self.attempt_reads(router, first_turn.take(), deadline).await;
             if let Some(size) = self.response_size {
                 router.reserve_response(size, self.row_bytes(router, &self.keys))?;
             }
@@ -427,11 +430,11 @@ impl BatchRead {
         Ok(())
     }
 
-    /// Reads every pending key once: from nodes if `by_node`, and else from each shard. `None` if no key is left, or the next attempt
+    /// Reads every pending key once: from nodes in the first attempt, which has the `turn`, and else from each shard. `None` if no key is left, or the next attempt
     /// may begin at once.
-    async fn attempt_reads(&mut self, router: &Router, by_node: bool, deadline: Deadline) -> Option<RetryCause> {
+    async fn attempt_reads(&mut self, router: &Router, turn: Option<Turn>, deadline: Deadline) -> Option<RetryCause> {
         let mut retry = None;
-        let routed = self.route(router, by_node, &mut retry);
+        let routed = self.route(router, turn.is_some(), &mut retry);
         let by_destination = routed.chunk_by(|one, other| one.destination == other.destination);
         let requests: Vec<_> = by_destination.flat_map(|keys| keys.chunks(self.request_keys_max)).collect();
         let fan_out = router.context.settings.read_fan_out_max.max(1);
@@ -441,9 +444,12 @@ impl BatchRead {
             .map(|shards| router.context.leader_check.begin_read(shards));
         let responses = match requests[..] {
             // Nearly every small read. It does not need the cost of concurrent calls.
-            [only] => self.read_keys(router, only, began, deadline).await,
+            [only] => self.read_keys(router, only, turn.unwrap_or_default(), began, deadline).await,
             _ => {
-                let reads: Vec<_> = requests.iter().map(|keys| self.read_keys(router, keys, began, deadline)).collect();
+                let turns = std::iter::repeat_n(turn.unwrap_or_default(), requests.len());
+                let reads =
+                    requests.iter().zip(turns).map(|(keys, turn)| self.read_keys(router, keys, turn, began, deadline));
+                let reads: Vec<_> = reads.collect();
                 Box::pin(stream::iter(reads).buffer_unordered(fan_out).concat()).await
             }
         };
@@ -491,6 +497,7 @@ impl BatchRead {
         &self,
         router: &Router,
         keys: &'k [RoutedKey],
+        mut turn: Turn,
         began: Option<LogicalTime>,
         deadline: Deadline,
     ) -> Vec<(&'k [RoutedKey], ReadResult)> {
@@ -498,7 +505,11 @@ impl BatchRead {
             let read = KeysToRead { keys: keys.iter().map(|key| self.shard_key(key)).collect(), began };
             (keys, router.read_batched(destination, &self.consistency, read, deadline).await)
         };
-        let first = read(keys[0].destination, keys, began).await;
+        // A shard that is read on its own may have no leader, and must not hold up other reads.
+        if let Destination::Shard(_) = keys[0].destination {
+            turn = Turn::default();
+        }
+        let first = turn.during(read(keys[0].destination, keys, began)).await;
         let (mut repeated, mut start) = (Vec::new(), 0);
         for of_shard in by_shard(keys) {
             if first.1.as_ref().is_ok_and(|rows| rows[start].is_none()) {

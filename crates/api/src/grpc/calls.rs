@@ -33,6 +33,10 @@ use crate::throttling;
 /// A stream has room for this many calls, and a call counts once more for each [`CALL_BYTES`] of its request.
 const CALLS_MAX: u32 = 1_024;
 const CALL_BYTES: usize = 16 << 10;
+/// The router counts the records of a batch, and would refuse a stream full of large batches. So a batch counts at least once
+/// for each so many bytes, up to so many times.
+const WRITE_BATCH: (usize, usize) = (64, 128);
+const READ_BATCH: (usize, usize) = (256, 32);
 /// Replies that are ready together share a message of at most this size. A longer reply is sent alone.
 const MESSAGE_BYTES_MAX: usize = 64 << 10;
 /// After it has begun so many calls at once, a stream lets the other tasks of its thread run.
@@ -186,7 +190,13 @@ impl Dispatcher {
 }
 
 fn room_for(call: &v1::Call) -> u32 {
-    u32::try_from(1 + call.request.len() / CALL_BYTES).map_or(CALLS_MAX, |needed| needed.min(CALLS_MAX))
+    let (bytes, most) = match call.method() {
+        Method::BatchWriteRecord | Method::PutRecords => WRITE_BATCH,
+        Method::BatchGetRecord | Method::GetFeatures => READ_BATCH,
+        _ => (CALL_BYTES, 1),
+    };
+    let as_batch = (call.request.len() / bytes).min(most);
+    u32::try_from(as_batch.max(1 + call.request.len() / CALL_BYTES)).map_or(CALLS_MAX, |needed| needed.min(CALLS_MAX))
 }
 
 /// Sends a reply together with the others that are ready.
@@ -243,4 +253,19 @@ fn work<M: Message>(response: impl Future<Output = Result<M, Error>> + Send + 's
 
 fn encoded<M>(response: impl Future<Output = Result<EncodedMessage<M>, Error>> + Send + 'static) -> Work {
     Box::pin(response.map(|response| Ok(response?.into_bytes())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stream_runs_few_large_batches_but_many_small_ones() {
+        let at_once = |method: Method, bytes: usize| {
+            CALLS_MAX
+                / room_for(&v1::Call { method: method.into(), request: vec![0; bytes].into(), ..Default::default() })
+        };
+        assert_eq!([100, 10_000, 8 << 20].map(|bytes| at_once(Method::PutRecords, bytes)), [1_024, 8, 1]);
+        assert_eq!([Method::GetFeatures, Method::PutRecord].map(|method| at_once(method, 10_000)), [32, 1_024]);
+    }
 }
