@@ -357,7 +357,8 @@ class TableCalls:
     def accept_data_loss(self, *, apply: bool = False) -> DataLoss:
         """Finds the acknowledged events and loads that the table has lost, for example by a restore from an older copy.
 
-        Such a table is neither read nor written to until it is restored, or until the loss is accepted.
+        Such a table is neither read nor written to until it is restored, or until the loss is accepted. Nor is a
+        table to which another program has committed, until this call has taken those commits back.
 
         Args:
             apply: Accepts the loss: that history stays lost. Without it, the call changes nothing.

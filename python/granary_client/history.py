@@ -22,8 +22,8 @@ class DataLoss(Card):
     Attributes:
         lost_events: For each change log with lost events, by its name in the column `granary_stream`: the sequence
             numbers among which they are. Events of other groups have numbers in that range too.
-        has_lost_loads: The table lacks a load, an import, a purge, a change of its retention or a commit of another
-            program.
+        has_lost_loads: The table lacks a load, an import, a purge, a change of its retention, or rows that another
+            program has replaced.
         accepted: The call has accepted the loss. False for a dry run, and if nothing is missing.
         has_replaced_commits: A backup that was copied over the table has replaced commits. Their rows are lost, also
             those of puts, although `lost_events` cannot name them. The table has the rows of the backup's commits
@@ -31,6 +31,8 @@ class DataLoss(Card):
         has_waiting_files: External files are imported as new files once the loss is accepted. They win over all rows of
             the table, and over each other by their modification times, which a restore may have changed.
         damaged_files: The paths, below the table, of the first 1,000 data files that are gone or have no valid footer.
+        foreign_versions: The versions that other programs have committed. Accepting takes their changes back, and does
+            nothing else: other losses show in the next call.
     """
 
     lost_events: dict[str, range]
@@ -39,6 +41,7 @@ class DataLoss(Card):
     has_replaced_commits: bool = False
     has_waiting_files: bool = False
     damaged_files: tuple[str, ...] = ()
+    foreign_versions: tuple[int, ...] = ()
 
 
 def set_retention(group: str, retention: dt.timedelta | None, history_reloaded: bool) -> Call[dt.datetime | None]:
@@ -72,4 +75,5 @@ def _parse_loss(response: wire.AcceptDataLossResponse) -> DataLoss:
         response.has_replaced_commits,
         response.has_waiting_files,
         tuple(response.damaged_files),
+        tuple(response.foreign_versions),
     )

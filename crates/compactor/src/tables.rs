@@ -106,15 +106,10 @@ impl FailingTables {
     /// back.
     pub(crate) fn record(&self, group: &Arc<FeatureGroup>, error: &Error) {
         let (name, reason) = (&group.name, with_causes(error));
-        let is_data_loss = matches!(
-            error,
-            Error::DataLoss { .. }
-                | Error::Table {
-                    source: granary_offline_store::Error::ChangesLost { .. }
-                        | granary_offline_store::Error::CommitsReplaced { .. },
-                    ..
-                }
-        );
+        let is_data_loss = match error {
+            Error::Table { source, .. } => source.is_loss_of_commits(),
+            error => matches!(error, Error::DataLoss { .. }),
+        };
         let mut failing = self.tables.lock();
         if failing.get(&group.id).is_some_and(|known| known.is_data_loss == is_data_loss) {
             tracing::debug!(group = name, error = reason, "offline table still fails");

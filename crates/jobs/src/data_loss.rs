@@ -46,11 +46,22 @@ impl Context {
     ) -> BoxFuture<'static, Result<AcceptDataLossResponse, Error>> {
         Box::pin(async move {
             let group = self.query.current_group(&caller, Action::PurgeRecord, &request.feature_group).await?;
+            // Whatever else the table has lost is only known afterwards.
+            if let Some(foreign) = self.warehouse.foreign_commits(&group).await? {
+                let (foreign_versions, accepted): (Vec<u64>, _) = (foreign.versions().collect(), !request.dry_run);
+                if accepted {
+                    let details = json!({ "accept_data_loss": true, "foreign_commits": foreign_versions.len() });
+                    let audit = caller.authorize_change(Action::PurgeRecord, Resource::Group(&group), details)?;
+                    audit.finish(foreign.take_back().await.map_err(|error| ApiError::from(Error::from(error))))?;
+                }
+                return Ok(AcceptDataLossResponse { accepted, foreign_versions, ..Default::default() });
+            }
             let (mut table, moves) = self.find_lost_events(&group).await?;
+            let updates = OptionFuture::from(table.as_ref().map(OfflineTable::unaccepted_updates)).await.transpose()?;
             let (has_lost_loads, has_replaced_commits) = match self.warehouse.check_witness(&group, None).await {
                 Err(granary_offline_store::Error::CommitsReplaced { .. }) => (true, true),
                 Err(granary_offline_store::Error::ChangesLost { .. }) => (true, false),
-                checked => checked.map(|()| (false, false))?,
+                checked => checked.map(|()| (updates.flatten().is_some(), false))?,
             };
             let has_loss = has_lost_loads || !moves.is_empty();
             let has_waiting_files = has_loss && self.warehouse.imports_files_after_loss(&group, table.as_ref()).await?;
@@ -85,6 +96,7 @@ impl Context {
                 has_replaced_commits,
                 has_waiting_files,
                 damaged_files: damaged.into_iter().take(LISTED_FILES_MAX).map(String::from).collect(),
+                foreign_versions: Vec::new(),
             })
         })
     }

@@ -17,7 +17,6 @@ use object_store::path::Path;
 use object_store::prefix::PrefixStore;
 
 use self::objects::{Copier, clear};
-use crate::file_tags::import_stamp;
 use crate::layout::store_path;
 use crate::log_names::LogFileKind;
 use crate::table::log::{last_checkpoint, list_log};
@@ -36,7 +35,7 @@ impl Warehouse {
     ///
     /// # Errors
     /// Those of [`Self::check_witness`] for the source, and of [`Self::relocate_for_clone`]; [`Error::FileMissing`];
-    /// [`Error::ImportsMixed`] and [`Error::ImportOverwritten`] until the source's next scan. The call can be repeated.
+    /// [`Error::ImportOverwritten`] until the source's next scan. The call can be repeated.
     pub fn copy_table<'a>(
         &'a self,
         source: &'a Self,
@@ -157,16 +156,11 @@ impl OfflineTable {
         {
             return Err(mismatch(format!("it belongs to cluster {}, which never owned the source", owner.cluster)));
         }
-        let stamps = self.import_stamps().await?;
         for file in self.delta.snapshot()?.log_data().iter() {
             let path = file.path().into_owned();
             let is_outside = path.starts_with('/') || path.contains(":/") || path.split('/').any(|part| part == "..");
             if is_outside || file.deletion_vector_descriptor().is_some() {
                 return Err(mismatch(format!("file {path} is outside of the table or has a deletion vector")));
-            }
-            // Only earlier versions say when these rows were imported.
-            if stamps.get(&path).copied() != import_stamp(&file) {
-                return Err(Error::ImportsMixed { path });
             }
         }
         Ok(())
@@ -185,10 +179,9 @@ impl OfflineTable {
         if is_lost { Ok(()) } else { Err(Error::FileMissing { path: path.into() }) }
     }
 
-    /// The log from a checkpoint up to the loaded version, with all commits of other programs that are not recorded yet.
+    /// The log from a checkpoint up to the loaded version.
     async fn log_paths(&self, checkpoint: u64) -> Result<Vec<Path>, Error> {
-        let first = checkpoint.min(self.last_own_version().await?);
-        let (mut files, mut paths) = (list_log(&self.delta.object_store(), first), Vec::new());
+        let (mut files, mut paths) = (list_log(&self.delta.object_store(), checkpoint), Vec::new());
         while let Some(file) = files.try_next().await? {
             if file.version <= self.version() && file.kind != LogFileKind::Other {
                 paths.push(file.meta.location);

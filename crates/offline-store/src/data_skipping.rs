@@ -3,11 +3,10 @@
 //!
 //! PyArrow's reader of Delta tables treats a missing range as a range of nulls, and skips the file whatever it holds.
 //! It expects a range of every column that `delta.dataSkippingStatsColumns` lists, and of the first 32 columns if the
-//! table has no such property. So Granary's tables list exactly the columns that have a range in every file, including
-//! the files of other writers.
+//! table has no such property. So Granary's tables list exactly the columns that have a range in every file.
 //!
 //! Readers do not verify statistics, and a wrong range loses rows. So a range is widened if a value cannot be expressed
-//! exactly, and a column without a certain range in some file is not listed.
+//! exactly.
 
 use std::fmt::Write;
 
@@ -217,13 +216,6 @@ fn upper_text(text: &str) -> String {
 fn timestamp_text(micros: i64) -> String {
     let digits = if micros % 1_000 == 0 { SecondsFormat::Millis } else { SecondsFormat::Micros };
     DateTime::from_timestamp_micros(micros).map(|time| time.to_rfc3339_opts(digits, true)).unwrap_or_default()
-}
-
-/// Whether the statistics of a file are complete for a column.
-pub(crate) fn covers(stats: &Value, column: &str) -> bool {
-    let Some(nulls) = stats["nullCount"][column].as_u64() else { return false };
-    let is_bounded = !stats["minValues"][column].is_null() && !stats["maxValues"][column].is_null();
-    is_bounded || stats["numRecords"].as_u64() == Some(nulls)
 }
 
 /// The value of [`PROPERTY`] that lists `columns`.

@@ -4,9 +4,6 @@ use chrono::{DateTime, SecondsFormat};
 use granary_types::{ErrorKind, FeatureGroupId, damage, outage, with_causes};
 use thiserror::Error as ThisError;
 
-/// The table property with which users accept the updates of other programs up to a time, in milliseconds since the Unix epoch.
-pub(crate) const UPDATES_ACCEPTED_PROPERTY: &str = "granary.updatesAcceptedUntil";
-
 /// An error of the offline store.
 #[derive(Debug, ThisError)]
 pub enum Error {
@@ -129,9 +126,9 @@ pub enum Error {
         /// The newest version.
         newest: u64,
     },
-    /// An earlier version has commits of another copy of the table.
+    /// An earlier version is that of another program, or has commits of another copy of the table.
     #[error(
-        "a backup that was copied over the table has replaced a commit of the version, or a commit that vouches for it: version={version}"
+        "another program has committed the version, or a backup that was copied over the table has replaced a commit of the version or a commit that vouches for it: version={version}"
     )]
     VersionReplaced {
         /// The version.
@@ -254,29 +251,21 @@ pub enum Error {
         /// Its path below the table.
         path: String,
     },
-    /// Another Delta writer has rewritten imported rows, whose times of import are not known until the next scan.
+    /// The newest commits of the table are not Granary's.
     #[error(
-        "another program has rewritten imported files, and this version of the table does not say when their rows were \
-         imported: wait for the next scan, which writes a version that does path={path}"
+        "another program has committed version {version} of the table of {group}, which only Granary may write: stop that \
+         program, and take its commits back with `granary offline accept-data-loss {group}`"
     )]
-    ImportsMixed {
-        /// The path of the rewritten file below the table.
-        path: String,
+    ForeignCommit {
+        /// The name of the feature group.
+        group: String,
+        /// The first version that is not Granary's.
+        version: u64,
     },
-    /// Another Delta writer has changed the event time or `is_deleted` of a row, and left the derived columns as they were.
+    /// See [`crate::Updates`]. The request needs the earlier rows.
     #[error(
-        "another program has changed the event time or is_deleted of rows, but not granary_event_time or granary_operation: undo \
-         the change, or set granary_event_time to null in these rows, which makes them imported rows path={path}"
-    )]
-    EventsChanged {
-        /// The path of the file below the table.
-        path: String,
-    },
-    /// Another Delta writer has changed or removed rows, and the request needs the earlier rows.
-    #[error(
-        "another program has changed or removed rows of {group}, last at {}, so their earlier values are gone: what was known \
-         before is not known, and a revert cannot take the change back. Read a version from before the change. Or accept the \
-         table as it is, by setting its Delta property {UPDATES_ACCEPTED_PROPERTY} to {last_ms}",
+        "another program has changed or removed rows of {group}, last at {}, so their earlier values are gone: read a version \
+         from before that, or see `granary offline accept-data-loss`",
         DateTime::from_timestamp_millis(*last_ms).unwrap_or_default().to_rfc3339_opts(SecondsFormat::Millis, true)
     )]
     ValuesReplaced {
@@ -285,23 +274,19 @@ pub enum Error {
         /// The time of the last such commit, in milliseconds since the Unix epoch.
         last_ms: i64,
     },
-    /// Another Delta writer has restored an earlier version, or has replaced imported rows.
+    /// See [`crate::Updates`].
     #[error(
-        "another program may have undone acknowledged writes in the table of {group}. A RESTORE takes back all later puts, loads, \
-         reverts and changes of the retention. Imported rows that a MERGE or an overwrite has changed win over puts and deletes \
-         with the same event time. Check the table, and restore the version from before that commit if necessary. Then accept \
-         the table as it is, by setting its Delta property {UPDATES_ACCEPTED_PROPERTY} to {last_ms}"
+        "a RESTORE, a MERGE or an overwrite of another program may have undone acknowledged writes in the table of {group}: \
+         check the table, and see `granary offline accept-data-loss`"
     )]
     WritesUndone {
         /// The name of the feature group.
         group: String,
-        /// The time of the last commit with which another program has changed rows, in milliseconds since the Unix epoch.
-        last_ms: i64,
     },
     /// A row has the operation [`UNORDERED`](crate::UNORDERED).
     #[error(
         "another program has updated imported rows that correct each other, so their order is lost: find the rows with \
-         granary_operation = 'unordered' in \"<table>$raw\", delete them through Delta, and import the right rows in a new file"
+         granary_operation = 'unordered' in \"<table>$raw\", purge their records, and put the right rows"
     )]
     RowsUnordered,
     /// An imported row differs from another row with the same record, event time and write time.
@@ -317,7 +302,7 @@ pub enum Error {
     },
     /// The table was deleted or replaced by an older copy, and lacks a change that no shard knows of.
     #[error(
-        "the table of {group} has lost acknowledged loads, imports, purges or settings, or commits of other programs: restore it, or see `granary offline accept-data-loss`"
+        "the table of {group} has lost acknowledged loads, imports, purges or settings: restore it, or see `granary offline accept-data-loss`"
     )]
     ChangesLost {
         /// The name of the feature group.
@@ -362,9 +347,9 @@ impl Error {
         damage::find_path(&with_causes(self)).map(str::to_owned)
     }
 
-    /// Whether [`crate::Warehouse::accept_lost_changes`] ends this error.
+    /// Whether the log is not the one that Granary has written, so that an operator must decide.
     pub fn is_loss_of_commits(&self) -> bool {
-        matches!(self, Self::ChangesLost { .. } | Self::CommitsReplaced { .. })
+        matches!(self, Self::ChangesLost { .. } | Self::CommitsReplaced { .. } | Self::ForeignCommit { .. })
     }
 
     /// The kind of error, which says what a caller should do.
@@ -392,13 +377,11 @@ impl Error {
             | Self::GraceTooLong { .. }
             | Self::ValuesReplaced { .. }
             | Self::WritesUndone { .. } => ErrorKind::Invalid,
-            Self::IcebergOutdated { .. } | Self::ImportOverwritten { .. } | Self::ImportsMixed { .. } => {
-                ErrorKind::Conflict
-            }
+            Self::IcebergOutdated { .. } | Self::ImportOverwritten { .. } => ErrorKind::Conflict,
             Self::ChangesLost { .. }
             | Self::CommitsReplaced { .. }
             | Self::EventsLost { .. }
-            | Self::EventsChanged { .. }
+            | Self::ForeignCommit { .. }
             | Self::RowsUnordered
             | Self::RowsTied { .. } => ErrorKind::Corrupt,
             Self::Iceberg { .. } | Self::IcebergFileMissing { .. } | Self::Avro(_) => ErrorKind::Internal,

@@ -27,7 +27,7 @@ const IMPORTED_AT: &str = "granary.importedAt";
 const LATEST_WRITE_STAMP: &str = "granary.latestWriteStamp";
 /// The table version whose commit has added the file.
 const ADDED_IN: &str = "granary.addedIn";
-/// The latest import stamp among the files that another program rewrote into this one.
+/// The latest import stamp among the files that another program rewrote into this one, in a table of 0.1.0.
 const LATEST_IMPORT: &str = "granary.latestImport";
 /// The time to live of the group when an external file became part of the table, in seconds; 0 for none.
 const TTL_SECONDS: &str = "granary.ttlSeconds";
@@ -122,9 +122,10 @@ impl FileTags {
 
 /// Gives the new files among the actions of a commit the version of that commit.
 pub(crate) fn tag_new_files(actions: &mut [Action], version: u64) {
+    let replaces = actions.iter().any(|action| matches!(action, Action::Remove(_)));
     for action in actions {
         if let Action::Add(add) = action
-            && add.data_change
+            && (add.data_change || replaces)
         {
             add.tags
                 .get_or_insert_default()
@@ -143,8 +144,7 @@ pub(crate) fn import_stamp(file: &LogicalFileView) -> Option<WriteStamp> {
     }
 }
 
-/// The time to live of a file's imported rows, given its tag. A file that another program has committed gets the tag at
-/// the next scan, and has the group's time to live until then.
+/// The time to live of a file's imported rows, given its tag.
 pub(crate) fn import_ttl(tag: Option<u64>, group: &FeatureGroup) -> Option<u64> {
     tag.or(group.ttl_seconds()).filter(|seconds| *seconds > 0)
 }

@@ -12,7 +12,6 @@
 //! An imported file that no longer exists would make every reader of the table fail, so it is removed from the table. A
 //! file that was overwritten ([`fingerprint`]) is checked again, and then imported again or removed.
 
-mod changed_events;
 mod check_file;
 mod check_pages;
 mod check_rows;
@@ -23,8 +22,6 @@ mod rejection;
 mod removed_files;
 mod report;
 mod reverted_rows;
-mod rewritten_files;
-mod row_origins;
 mod scan;
 
 use std::collections::{BTreeMap, HashMap};
@@ -133,16 +130,6 @@ impl OfflineTable {
             if let Err(error) = self.remember_imports(&files, &outdated).await {
                 tracing::warn!(%error, table = %self.url(), "note the imported files outside of the table");
             }
-            // The import is committed already, and the next scan tries these steps again.
-            if let Err(error) = self.rewrite_mixed_files().await {
-                tracing::warn!(%error, table = %self.url(), "copy imported rows that another program has rewritten");
-            }
-            if let Err(error) = self.witness_other_writers().await {
-                tracing::warn!(%error, table = %self.url(), "note the commits of other programs");
-            }
-            if let Err(error) = self.add_missing_statistics().await {
-                tracing::warn!(%error, table = %self.url(), "add missing statistics of the table's files");
-            }
             if let Err(error) = self.update_import_report(&scan, rejected).await {
                 tracing::warn!(%error, table = %self.url(), "write the report on external files");
             }
@@ -179,39 +166,14 @@ impl OfflineTable {
     /// Checks that queries of the loaded version read each imported row as it was imported. Looks up all imported files.
     ///
     /// # Errors
-    /// [`Error::ImportOverwritten`] and [`Error::ImportsMixed`], which the next scan mends for later versions;
-    /// [`Error::EventsChanged`], [`Error::ObjectStore`], [`Error::Table`].
+    /// [`Error::ImportOverwritten`], which the next scan mends for later versions;
+    /// [`Error::ObjectStore`], [`Error::Table`].
     pub fn check_imports(&self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
-            if self.import_stamps().await?.is_empty() {
-                return Ok(());
-            }
-            self.check_other_writers().await?;
-            self.check_import_stamps().await?;
             let mut imported = self.committed_files()?;
             imported.retain(|_, file| file.is_imported);
             self.find_lost(imported).await?.map_or(Ok(()), |path| Err(Error::ImportOverwritten { path }))
         })
-    }
-
-    /// Checks that [`Self::import_stamps`] and [`Self::import_ttls`] hold for every row of their files.
-    ///
-    /// # Errors
-    /// [`Error::ImportsMixed`], which the next scan mends for later versions; [`Error::ObjectStore`], [`Error::Table`].
-    pub fn check_import_stamps(&self) -> BoxFuture<'_, Result<(), Error>> {
-        Box::pin(async move {
-            self.mixed_files().await?.into_keys().next().map_or(Ok(()), |path| Err(Error::ImportsMixed { path }))
-        })
-    }
-
-    /// Stores the import stamp and the expiry in each imported row that another program has rewritten.
-    async fn rewrite_mixed_files(&mut self) -> Result<(), Error> {
-        let mixed = self.mixed_files().await?;
-        if !mixed.is_empty() {
-            let plan = self.plan_optimize_of_paths(&mixed.into_keys().collect())?;
-            self.optimize(&plan, &|_| true).await?;
-        }
-        Ok(())
     }
 
     /// Removes the imported files that were deleted from the table, and imports nothing.

@@ -47,7 +47,6 @@ mod load;
 mod log_names;
 mod markers;
 mod mentions;
-mod missing_statistics;
 mod named_features;
 mod optimize;
 mod parquet_file;
@@ -100,6 +99,7 @@ pub use schema::{
 pub use settings::{Options, Settings};
 pub use table::OfflineTable;
 pub use table::commit::{CommitOutcome, OffsetMove, lost_events};
+pub use table::foreign_commits::ForeignCommits;
 pub use table::log::LogSegment;
 pub use table_file::{expiry_micros, ttl_of};
 pub use time_travel::{AsOf, TableVersion};

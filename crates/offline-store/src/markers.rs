@@ -5,14 +5,8 @@ use arrow::array::{Array, AsArray, RecordBatch};
 use arrow::compute::cast;
 use arrow::datatypes::{DataType, Int64Type};
 use arrow::error::ArrowError;
-use deltalake_core::logstore::ObjectStoreRef;
-use futures::TryStreamExt;
 use granary_types::WriteStamp;
-use object_store::ObjectMeta;
-use parquet::arrow::arrow_reader::ArrowReaderMetadata;
-use parquet::errors::ParquetError;
 
-use crate::parquet_reader::read_columns;
 use crate::record_batch::{OfflineRow, Operation, UNORDERED};
 use crate::schema::{FEATURES, OPERATION, REVERTED_STAMP};
 
@@ -68,21 +62,6 @@ impl Markers {
         Ok(reverts
             .map(Self::of_operation)
             .fold(Self { has_expiries, has_restores, has_patches, has_unordered, reverted_stamps: None }, Self::merge))
-    }
-
-    /// The summary of a file, into which another Delta writer may have copied Granary's markers.
-    pub(crate) async fn of_file(
-        store: &ObjectStoreRef,
-        meta: &ObjectMeta,
-        footer: ArrowReaderMetadata,
-    ) -> Result<Self, ParquetError> {
-        let mut batches =
-            read_columns(store, meta, footer, |name| [FEATURES, OPERATION, REVERTED_STAMP].contains(&name))?;
-        let mut markers = Self::default();
-        while let Some(batch) = batches.try_next().await? {
-            markers = markers.merge(Self::of_batch(&batch)?);
-        }
-        Ok(markers)
     }
 
     /// The summary of the rows of both.

@@ -165,7 +165,7 @@ fn new_files(actions: Vec<Action>) -> Option<(Vec<DataFile>, i64)> {
         return None;
     }
     let replaces = !removes.is_empty();
-    // Missing statistics are added by naming a file again.
+    // An imported file is named again when its modification time changes.
     adds.retain(|add| add.data_change || replaces);
     let (change, mut added) = (i64::try_from(adds.len()).ok()? - i64::try_from(removes.len()).ok()?, Vec::new());
     for add in adds {

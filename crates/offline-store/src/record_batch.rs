@@ -24,6 +24,7 @@ use crate::named_features::Named;
 use crate::schema::{arrow_schema, feature_type};
 
 /// The `granary_operation` of imported rows of one record and event time whose order another program's `UPDATE` has made unknown.
+/// Only tables of version 0.1.0 have it.
 pub const UNORDERED: &str = "unordered";
 
 /// The number of rows that are read column by column at a time. This many stay in the processor's cache until the last

@@ -70,7 +70,7 @@ impl OfflineTable {
             self.refresh().await?;
             self.warehouse.check_witness(&self.group, Some(self)).await?;
             let (stamp, time_ms) = (i64::try_from(later_than.0).unwrap_or(i64::MAX), later_than.0 / 1_000_000);
-            let (mut history, markers) = (self.load_history().await?, self.markers().await?);
+            let (mut history, markers) = (self.load_history().await?, self.markers()?);
             if history.forgotten_until_ms > time_ms && self.group.schedule.is_none() {
                 let reason = format!("its load history begins later: time_ms={}", history.forgotten_until_ms);
                 return Err(Error::TableMismatch { group: self.group.id, reason });
@@ -82,7 +82,7 @@ impl OfflineTable {
                 let last_due = stamp / 1_000_000_000 - i64::from(view.delay_seconds);
                 history.runs.rewind(time_ms, last_due, view.period(), &later.runs);
             }
-            take_back_reverts(&mut history, &markers, &self.markers().await?);
+            take_back_reverts(&mut history, &markers, &self.markers()?);
             let offsets = self.lowered_offsets(&cut).await?;
             self.commit_with_history(history, &offsets).await?;
             self.begin_history().await?;

@@ -7,6 +7,7 @@ pub(crate) mod commit;
 pub(crate) mod drops;
 pub(crate) mod file_stamps;
 mod flushes;
+pub(crate) mod foreign_commits;
 pub(crate) mod log;
 pub(crate) mod notes;
 mod owner;
@@ -27,11 +28,9 @@ use deltalake_core::{DeltaTable, DeltaTableError};
 use futures::future::BoxFuture;
 use granary_types::{FeatureGroup, StreamId, WriteStamp};
 use object_store::path::Path;
-use parking_lot::Mutex;
 use url::Url;
 
 use crate::file_tags::{FileTags, tag_new_files};
-use crate::markers::Markers;
 use crate::parquet_file::WrittenFile;
 use crate::schema::{arrow_schema, delta_columns, evolved_columns};
 use crate::seal::Content;
@@ -68,16 +67,8 @@ pub struct OfflineTable {
     pub(crate) import_stamps: Arc<OnceLock<ImportStamps>>,
     /// [`Self::file_store`] of the loaded version, once it was made.
     file_store: Arc<OnceLock<ObjectStoreRef>>,
-    /// The import stamps of an older version.
-    pub(crate) older_import_stamps: ImportStamps,
-    /// The version whose file statistics were checked last.
-    pub(crate) statistics_checked_at: Option<u64>,
-    /// Files without statistics that cannot be read.
-    pub(crate) unmeasurable: Vec<String>,
     /// The latest write stamps of files without tags, from their footers.
     pub(crate) untagged_stamps: Arc<HashMap<Path, WriteStamp>>,
-    /// The markers of the files without tags that have passed [`Self::check_other_writers`].
-    pub(crate) untagged_markers: Arc<Mutex<HashMap<Path, Markers>>>,
 }
 
 impl fmt::Debug for OfflineTable {
@@ -95,7 +86,7 @@ impl Warehouse {
     ///
     /// # Errors
     /// [`Error::NoOfflineStore`], [`Error::Location`], [`Error::TableMismatch`] if the location has the table of
-    /// another group, [`Error::NotOwner`], [`Error::TableOfOtherOwner`], [`Error::Table`].
+    /// another group, [`Error::NotOwner`], [`Error::TableOfOtherOwner`], [`Error::ForeignCommit`], [`Error::Table`].
     pub fn table<'a>(&'a self, group: &'a FeatureGroup) -> BoxFuture<'a, Result<OfflineTable, Error>> {
         Box::pin(async move { OfflineTable::open(group, self.log_store(group)?, self).await })
     }
@@ -139,8 +130,8 @@ impl OfflineTable {
         let Some(mut table) = Box::pin(Self::read_existing(group, log_store, warehouse)).await? else {
             return Ok(None);
         };
+        table.check_writer().await?;
         table.check_owner()?;
-        table.adopt().await?;
         table.update_columns().await?;
         Ok(Some(table))
     }
@@ -174,7 +165,10 @@ impl OfflineTable {
     ) -> Result<Self, Error> {
         let mut delta = DeltaTable::new(log_store);
         delta.load().await?;
-        Self::of_loaded(group, delta, warehouse).await
+        let table = Self::of_loaded(group, delta, warehouse).await?;
+        // They say who has committed the version.
+        table.transactions().await?;
+        Ok(table)
     }
 
     /// A handle at the version that `delta` has loaded. Writes nothing, and does not check the owner: an earlier
@@ -195,11 +189,7 @@ impl OfflineTable {
             last_flush: None,
             import_stamps: Arc::default(),
             file_store: Arc::default(),
-            older_import_stamps: Arc::default(),
-            statistics_checked_at: None,
-            unmeasurable: Vec::new(),
             untagged_stamps: Arc::default(),
-            untagged_markers: Arc::default(),
         };
         table.last_commit = table.find_commit().await?.0;
         Ok(table)
@@ -260,7 +250,7 @@ impl OfflineTable {
     ///
     /// # Errors
     /// [`Error::Table`]; the handle stays at its version. [`Error::LogReplaced`] if the commits that it read before no
-    /// longer exist: the handle is useless then. [`Error::NotOwner`], [`Error::TableOfOtherOwner`].
+    /// longer exist: the handle is useless then. [`Error::NotOwner`], [`Error::TableOfOtherOwner`], [`Error::ForeignCommit`].
     pub fn refresh(&mut self) -> BoxFuture<'_, Result<(), Error>> {
         Box::pin(async move {
             self.warehouse.owner()?;
@@ -281,16 +271,14 @@ impl OfflineTable {
                 // The loss may be that of commits which this handle has read before they were replaced.
                 *self = Self::load_newest(&self.group, self.delta.log_store(), &self.warehouse).await?;
             }
-            self.file_store = Arc::default();
-            if let Some(known) = std::mem::take(&mut self.import_stamps).get() {
-                self.older_import_stamps = known.clone();
-            }
+            (self.file_store, self.import_stamps) = Default::default();
             let mut listed = later.into_iter().chain(self.last_commit.take());
             self.last_commit = match listed.find(|file| file.is_commit_of(self.version())) {
                 Some(commit) => Some(commit),
                 None => self.find_commit().await?.0,
             };
         }
+        self.check_writer().await?;
         self.check_owner()
     }
 
@@ -386,11 +374,10 @@ impl OfflineTable {
         if actions.iter().any(|action| matches!(action, Action::Add(_))) {
             self.check_knows_drops()?;
         }
+        self.check_writer().await?;
         self.warehouse.store_current_catalog().await?;
         tag_new_files(&mut actions, self.version() + 1);
         let accepts_loss = matches!(&operation, DeltaOperation::SetTableProperties { properties } if properties.contains_key(checksum::LOSS_PROPERTY));
-        actions.extend(self.other_writer_actions(&actions).await?);
-        actions.extend(self.update_actions().await?);
         actions.extend(self.checksum_actions(&*self.transactions().await?, accepts_loss));
         match self.commit_on_loaded(commit_properties(), actions, operation).await {
             Err(error) if !is_conflict(&error) => Err(error.into()),

@@ -80,6 +80,9 @@ impl OfflineTable {
                 Err(error) if self.first_loadable(version).await?.is_some() => return Err(error),
                 Ok(_) | Err(_) => return Err(self.missing_version(as_of, Some(version)).await?),
             };
+            if !table.is_own_commit().await? && !self.pinned_versions().await?.contains(&version) {
+                return Err(Error::VersionReplaced { version });
+            }
             match table.ancestry_of(self).await? {
                 Ancestry::Proven => {}
                 Ancestry::Replaced => return Err(Error::VersionReplaced { version }),
@@ -119,7 +122,7 @@ impl OfflineTable {
         })
     }
 
-    async fn load_version(&self, version: u64) -> Result<Self, Error> {
+    pub(crate) async fn load_version(&self, version: u64) -> Result<Self, Error> {
         let mut delta = DeltaTable::new(self.delta.log_store());
         delta.load_version(version).await?;
         Self::of_loaded(&self.group, delta, &self.warehouse).await

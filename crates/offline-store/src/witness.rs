@@ -1,11 +1,8 @@
-//! Notices a table that was deleted or replaced by a copy, and so lacks a load, an import, an erasure, its retention
-//! or a commit of another program.
+//! Notices a table that was deleted or replaced by a copy, and so lacks a load, an import, an erasure or its retention.
 //!
 //! No shard knows of these changes. So each of their commits sets an application transaction to the time, and that time is then
 //! noted outside of the table: at once in the warehouse, and then in the catalog, which a restore of the warehouse does not
 //! take back. A copy that was made before the change has an earlier time, whatever else it has.
-//!
-//! A commit of another program, such as its `DELETE`, cannot set that time. The next scan for external files sets the time instead.
 
 use deltalake_core::kernel::{Action, Transaction};
 use deltalake_core::protocol::DeltaOperation;
@@ -23,8 +20,6 @@ use crate::{Error, OfflineTable, Warehouse};
 const TRANSACTION: &str = "granary.changedAt";
 /// The same for the changes of rows that the load history does not describe.
 const ROWS_TRANSACTION: &str = "granary.log.rowsChangedAt";
-/// The application transaction that is 1 if another program has made a commit since that time.
-const UNWITNESSED: &str = "granary.log.unwitnessed";
 
 /// A [`TableWitness`] as an object in the warehouse.
 #[derive(Debug, Serialize, Deserialize)]
@@ -46,7 +41,7 @@ impl OfflineTable {
             &actions[..],
             [files @ .., Action::Txn(it)]
                 if it.app_id == crate::load::history::TRANSACTION && files.iter().all(|it| matches!(it, Action::Add(_)))
-        ) && !self.has_unwitnessed_commit().await?;
+        );
         actions.push(Action::Txn(Transaction::new(TRANSACTION, changed_at_us)));
         if !is_load && !matches!(operation, DeltaOperation::SetTableProperties { .. }) {
             actions.push(Action::Txn(Transaction::new(ROWS_TRANSACTION, changed_at_us)));
@@ -81,33 +76,6 @@ impl OfflineTable {
         })
     }
 
-    /// Makes a witnessed commit if another program has made a commit since the last.
-    pub(crate) async fn witness_other_writers(&mut self) -> Result<(), Error> {
-        let attempts = self.warehouse.settings().commit_attempts_max;
-        for _ in 0..attempts {
-            if !self.has_unwitnessed_commit().await? {
-                return Ok(());
-            }
-            self.warehouse.check_witness(&self.group, Some(self)).await?;
-            self.try_commit_witnessed(Vec::new(), append_operation()).await?;
-        }
-        Err(Error::Busy { attempts })
-    }
-
-    /// What the next commit, which has these actions, must record about the commits of other programs. A flush cannot set the time
-    /// itself, because it has not checked the witness, and a new time would hide a loss.
-    pub(crate) async fn other_writer_actions(&self, actions: &[Action]) -> Result<Vec<Action>, Error> {
-        if !self.has_unwitnessed_commit().await? {
-            return Ok(Vec::new());
-        }
-        let is_witnessed = actions.iter().any(|action| matches!(action, Action::Txn(it) if it.app_id == TRANSACTION));
-        Ok(vec![Action::Txn(Transaction::new(UNWITNESSED, i64::from(!is_witnessed)))])
-    }
-
-    async fn has_unwitnessed_commit(&self) -> Result<bool, Error> {
-        Ok(self.transaction_version(UNWITNESSED).await? == Some(1) || !self.is_own_commit().await?)
-    }
-
     /// The last change up to the loaded version that no shard knows of.
     ///
     /// # Errors
@@ -119,8 +87,8 @@ impl OfflineTable {
         })
     }
 
-    /// A number that changes with each load, import, erasure, accepted loss, declared reload and commit of another
-    /// program, but not when the retention removes rows.
+    /// A number that changes with each load, import, erasure, accepted loss and declared reload,
+    /// but not when the retention removes rows.
     ///
     /// # Errors
     /// [`Error::Table`].

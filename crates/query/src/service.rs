@@ -179,7 +179,7 @@ impl GuardedQueryService {
                 join_function,
             )?,
             profiler: Profiler::new(runtime.clone(), catalog.clone(), Arc::clone(&warehouse)),
-            warehouse,
+            warehouse: Arc::clone(&warehouse),
             change_logs: Arc::new(ChangeLogs::new(
                 runtime.clone(),
                 catalog.clone(),
@@ -192,6 +192,7 @@ impl GuardedQueryService {
                 catalog.clone(),
                 catalog_sync.clone(),
                 replicas,
+                warehouse,
                 &settings,
             ),
             trim_points,

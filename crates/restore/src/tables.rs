@@ -300,6 +300,9 @@ pub(crate) async fn intact_tables<'a>(
             continue;
         }
         let mut table = match source.read_intact_table(group, recorded.witness(group.id)).await {
+            Err(granary_offline_store::Error::ForeignCommit { version, .. }) => {
+                return Err(lost_history(group, &format!(", which takes back version {version} of another program")));
+            }
             Err(error) if error.is_loss_of_commits() => return Err(lost_history(group, "")),
             read => read.map_err(typed)?,
         };

@@ -449,20 +449,22 @@ class AcceptDataLossRequest(_message.Message):
     def __init__(self, feature_group: _Optional[str] = ..., dry_run: _Optional[bool] = ...) -> None: ...
 
 class AcceptDataLossResponse(_message.Message):
-    __slots__ = ("accepted", "lost", "has_lost_loads", "has_replaced_commits", "has_waiting_files", "damaged_files")
+    __slots__ = ("accepted", "lost", "has_lost_loads", "has_replaced_commits", "has_waiting_files", "damaged_files", "foreign_versions")
     ACCEPTED_FIELD_NUMBER: _ClassVar[int]
     LOST_FIELD_NUMBER: _ClassVar[int]
     HAS_LOST_LOADS_FIELD_NUMBER: _ClassVar[int]
     HAS_REPLACED_COMMITS_FIELD_NUMBER: _ClassVar[int]
     HAS_WAITING_FILES_FIELD_NUMBER: _ClassVar[int]
     DAMAGED_FILES_FIELD_NUMBER: _ClassVar[int]
+    FOREIGN_VERSIONS_FIELD_NUMBER: _ClassVar[int]
     accepted: bool
     lost: _containers.RepeatedCompositeFieldContainer[LostEvents]
     has_lost_loads: bool
     has_replaced_commits: bool
     has_waiting_files: bool
     damaged_files: _containers.RepeatedScalarFieldContainer[str]
-    def __init__(self, accepted: _Optional[bool] = ..., lost: _Optional[_Iterable[_Union[LostEvents, _Mapping]]] = ..., has_lost_loads: _Optional[bool] = ..., has_replaced_commits: _Optional[bool] = ..., has_waiting_files: _Optional[bool] = ..., damaged_files: _Optional[_Iterable[str]] = ...) -> None: ...
+    foreign_versions: _containers.RepeatedScalarFieldContainer[int]
+    def __init__(self, accepted: _Optional[bool] = ..., lost: _Optional[_Iterable[_Union[LostEvents, _Mapping]]] = ..., has_lost_loads: _Optional[bool] = ..., has_replaced_commits: _Optional[bool] = ..., has_waiting_files: _Optional[bool] = ..., damaged_files: _Optional[_Iterable[str]] = ..., foreign_versions: _Optional[_Iterable[int]] = ...) -> None: ...
 
 class LostEvents(_message.Message):
     __slots__ = ("stream", "after", "until")

@@ -5,7 +5,6 @@ import json
 import os
 import random
 
-import deltalake
 import duckdb
 import polars
 import pyarrow as pa
@@ -120,15 +119,11 @@ def test_damage_gets_into_no_other_table_or_training_set(server, tmp_path):
     assert path.name in server.run("load", "copy", server.table, "--select=id, at, n").stderr
 
 
-@pytest.mark.parametrize("is_committed", [False, True], ids=["imported", "committed by deltalake"])
-def test_no_flipped_bit_in_a_file_of_another_program_changes_a_result(server, is_committed):
+def test_no_flipped_bit_in_a_file_of_another_program_changes_a_result(server):
     numbers, at = random.Random(3).sample(range(10**9), ROWS), datetime.datetime(2026, 1, 1, tzinfo=datetime.UTC)
     rows = pa.table({"id": [f"x{it}" for it in range(ROWS)], "at": [at] * ROWS, "n": numbers})
     server.stop()
-    if is_committed:
-        deltalake.write_deltalake(server.table, rows, mode="append", schema_mode="merge")
-    else:
-        pq.write_table(rows, server.table / "mine.parquet", compression="none")
+    pq.write_table(rows, server.table / "mine.parquet", compression="none")
     (path,) = server.table.glob("*.parquet")
     server.start("--set=compactor.external_files_scan_interval=200ms")
     commits = server.table / "_delta_log"

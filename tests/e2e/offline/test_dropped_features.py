@@ -1,6 +1,5 @@
 """Other programs write to a table whose group drops a feature, and later uses the name again."""
 
-import deltalake
 import pyarrow
 import pyarrow.parquet
 import pytest
@@ -44,9 +43,8 @@ def test_no_file_of_another_program_brings_old_values_back(server, name):
 
     write_file("waiting")
     server.granary("offline", "optimize", name)
-    deltalake.write_deltalake(books.delta(), rows("appended"), mode="append", schema_mode="merge")
-    assert [row.get("trips") for row in history()] == [None] * 3
+    assert [row.get("trips") for row in history()] == [None] * 2
     server.granary("feature-group", "update", name, "--feature", "trips:Integral")
     wait_until(lambda: "older than feature" in str(server.granary("offline", "status", name)), 60, "the refusal")
-    assert [(row["user_id"], row.get("trips")) for row in history()] == [("appended", None), ("imported", None), ("put", None)]
-    assert books.delta().to_pyarrow_table()["trips"].to_pylist() == [None] * 3
+    assert [(row["user_id"], row.get("trips")) for row in history()] == [("imported", None), ("put", None)]
+    assert books.delta().to_pyarrow_table()["trips"].to_pylist() == [None] * 2

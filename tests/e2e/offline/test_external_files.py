@@ -3,7 +3,6 @@
 import datetime
 import pathlib
 import shutil
-import time
 
 import deltalake
 import duckdb
@@ -206,13 +205,6 @@ def test_a_revert_does_not_restore_imported_rows_that_have_no_order(server, name
     server.rows("sql", "SELECT 1", "--wait")
     import_rows(server, directory, name, "correction.parquet", [7])
     assert revert().returncode == 0
-    delta(directory).update({"trips": "trips + 10"}, predicate="trips < 100")
-    unordered = f"""SELECT 1 FROM "{name}$raw" WHERE granary_operation = 'unordered'"""
-    wait_until(lambda: server.run("sql", unordered).stdout.strip(), 30, "the scan")
-    assert "their order is lost" in revert("--apply").stderr
-    assert "666" in server.run("get", name, "a").stdout
-    period[-1] = datetime.datetime.now(datetime.timezone.utc).isoformat()
-    assert "a revert cannot take the change back" in revert("--apply").stderr
 
 
 def test_a_restore_that_copies_the_log_first_loses_no_imported_file(server, name, tmp_path):
@@ -246,29 +238,6 @@ def test_accepting_a_loss_warns_of_files_that_are_imported_again(server, name, t
     wait_until(has_loss, 30, "the loss")
     assert server.granary("offline", "accept-data-loss", name, "--yes")["has_waiting_files"]
     wait_until(lambda: rows(server, name) == [("a", 1)], 30, "the second import")
-
-
-def test_files_that_were_compacted_do_not_come_back(server, name):
-    control = server.client("sagemaker")
-    create_users(control, name)
-    directory = prefix(server, control, name)
-    for trips in range(5):
-        write_as_spark(directory, "a", trips, "2024-01-01T08:00:00Z")
-    wait_until(lambda: len(rows(server, name)) == 5, 30, "five rows")
-    retention = "delta.deletedFileRetentionDuration"
-    delta(directory).alter.set_table_properties({retention: "interval 1 second"})
-    delta(directory).optimize.compact()
-    removed = time.time()
-    wait_until(lambda: time.time() > removed + 1.1, 5, "the retention is over")
-    delta(directory).create_checkpoint()
-    write_as_spark(directory, "b", 1, "2024-01-01T08:00:00Z")
-    status = lambda: server.granary("offline", "status", name)["tables"][0]
-    wait_until(lambda: status()["waiting_files"] == 1, 30, "the new file waits")
-    assert retention in status()["suspended"]
-    assert len(rows(server, name)) == 5
-    delta(directory).alter.set_table_properties({retention: "interval 1 week"})
-    wait_until(lambda: len(rows(server, name)) == 6, 30, "the new file's row")
-    assert (status()["suspended"], status()["imported_files"]) == (None, 1)
 
 
 def test_files_that_pyarrow_cannot_read_are_refused_and_reported(server, name):

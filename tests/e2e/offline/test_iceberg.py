@@ -4,7 +4,6 @@ import concurrent.futures
 import json
 import threading
 
-import deltalake
 import pyarrow
 import pyarrow.parquet
 import pytest
@@ -88,28 +87,6 @@ def test_layout_follows_the_contract(server, control, runtime, name):
         "user_id", "trips", "avg_trip_duration", "last_trip_time", "event_time",
         "write_time", "api_invocation_time", "is_deleted",
     ]
-
-
-def test_rows_that_another_program_adds_to_the_table_are_shown(server, control, runtime, name):
-    create(control, name)
-    books = Books(server, name)
-    runtime.put_record(FeatureGroupName=name, Record=record(user_id="1", trips="7", event_time="2024-01-31T08:30:00Z"))
-    wait_until(lambda: books.rows() == 1, 60, "the row in the Iceberg table")
-    ours = books.delta().to_pyarrow_table()
-    theirs = [
-        {**dict.fromkeys(ours.schema.names), "user_id": str(user), "event_time": f"2024-03-{user:02d}T00:00:00Z"}
-        for user in range(10, 20)
-    ]
-    # No day, no numbers, no provenance.
-    deltalake.write_deltalake(
-        str(books.directory / "data"), pyarrow.Table.from_pylist(theirs, schema=ours.schema), mode="append"
-    )
-    runtime.put_record(FeatureGroupName=name, Record=record(user_id="1", trips="8", event_time="2024-01-31T08:31:00Z"))
-    wait_until(lambda: books.rows() == 12 and books.caught_up(), 60, "both rows and theirs in the Iceberg table")
-    table = books.iceberg()
-    assert sorted_rows(table.scan().to_arrow()) == sorted_rows(books.delta().to_pyarrow_table())
-    assert table.scan(row_filter=EqualTo("event_time", "2024-03-12T00:00:00Z")).to_arrow().num_rows == 1
-    assert table.scan(row_filter=EqualTo("event_time", "2024-01-31T08:31:00Z")).to_arrow().num_rows == 1
 
 
 def test_kills_under_load_leave_delta_and_iceberg_equal(tmp_path):

@@ -10,7 +10,6 @@ import polars
 import pyarrow as pa
 import pyarrow.parquet as pq
 import pytest
-from deltalake.exceptions import DeltaError
 
 from file_search import PERSON, files_with
 from iceberg_tables import Books
@@ -260,7 +259,7 @@ def test_a_reverted_file_stays_reverted_if_it_is_compacted_or_written_again(serv
     import_file(server, name, "other.parquet", id=["b"], at=["2024-01-02T00:00:00Z"], n=[2])
     wait_until(lambda: 2 in numbers(server, name) and status(server, name)["refused_files"] == 1, 60, "the scan")
     assert "use another name" in status(server, name)["refused"][0]["reason"] and joined() == 1
-    Books(server, name).delta().optimize.compact()
+    offline(server, "optimize", name)
     assert joined() == 1
 
 
@@ -282,14 +281,13 @@ def test_a_correction_with_the_write_time_of_reverted_rows_is_refused(server, na
     wait_until(lambda: joined() == 2, 60, "the correction")
 
 
-def test_imported_rows_keep_their_time_of_import_and_to_live_when_another_program_compacts_them(server, name):
+def test_imported_rows_keep_their_time_of_import_and_to_live_when_they_are_optimized(server, name):
     now = lambda: dt.datetime.now(dt.UTC).isoformat().replace("+00:00", "Z")
     labels = "SELECT id, '2024-01-05T00:00:00Z' AS cut FROM (VALUES ('corrected'), ('expired'), ('kept'), ('bad')) t(id)"
 
     def joined():
-        done = server.run("training-set", "--cut-off=cut", f"--with={name}:n", "--spine", labels)
-        assert done.returncode == 0 or "wait for the next scan" in done.stderr, done
-        return {row["id"]: row.get("n") for row in map(json.loads, done.stdout.splitlines())}
+        found = server.rows("training-set", "--cut-off=cut", f"--with={name}:n", "--spine", labels)
+        return {row["id"]: row.get("n") for row in found}
 
     def add(file, record, n):
         count = len(numbers(server, name))
@@ -310,8 +308,8 @@ def test_imported_rows_keep_their_time_of_import_and_to_live_when_another_progra
     expected = {"corrected": 1, "expired": None, "kept": 2, "bad": 666}
     assert joined() == expected
 
-    assert Books(server, name).delta().optimize.compact()["numFilesAdded"] > 0
-    wait_until(joined, 60, "the scan")
+    offline(server, "optimize", name)
+    assert status(server, name)["imported_files"] == 0
     assert joined() == expected
     server.granary("feature-group", "revert", name, "--written-between", since, until, "--apply")
     assert joined() == expected | {"bad": None}
@@ -350,23 +348,15 @@ def test_a_purge_leaves_the_files_of_a_table_below_its_own(server, name):
     assert (numbers(server, name), numbers(server, nested)) == ([], ["1"])
 
 
-def test_the_statistics_follow_a_restore_of_the_table(server, name, tmp_path):
-    greatest = lambda: server.rows("sql", f"SELECT max(\"max\") AS n FROM \"{name}$statistics\" WHERE feature = 'n'")[0]["n"]
-    create_group(server, name)
-    load(server, name, tmp_path, 9)
-    delta = Books(server, name).delta
-    before = delta().version()
-    delta().update({"n": "500"})
-    wait_until(lambda: delta().version() > before + 1, 60, "the tags")
-    assert greatest() == 500
-    delta().restore(before)
-    assert greatest() == 9
-
-
-def try_restore(books, version):
-    """A restore fails if the compactor commits at the same time."""
-    with contextlib.suppress(DeltaError):
-        return books.delta().restore(version)
+def record_undone_writes(books):
+    version = books.delta().version() + 1
+    numbers = {"ancestor.31": version << 31, "firstUpdateAt": 1, "lastUpdateAt": 1, "lastUndoAt": 1}
+    lines = [json.dumps({"txn": {"appId": f"granary.log.{name}", "version": it}}) for name, it in numbers.items()]
+    log = books.directory / "data" / "_delta_log"
+    (log / ".writing").write_text("\n".join(lines))
+    with contextlib.suppress(FileExistsError):
+        os.link(log / ".writing", log / f"{version:020}.json")
+        return True
 
 
 def test_a_purge_removes_all_other_traces_and_then_names_the_views_that_it_cannot_rebuild(server, name, tmp_path):
@@ -375,16 +365,14 @@ def test_a_purge_removes_all_other_traces_and_then_names_the_views_that_it_canno
     load(server, name, tmp_path, 9)
     views, select = ["first_view", "second_view"], "SELECT n, count(*) OVER last ('1h') AS events"
     server.granary("define", ";".join(f'CREATE FEATURE VIEW {it} AS {select} FROM "{name}" GROUP BY n' for it in views))
-    # No repair reads a table that another program has restored, until a user accepts that.
+    # No repair reads a table in which a MERGE may have undone writes under version 0.1.0, until a user accepts that.
     books = Books(server, name)
-    before = books.delta().version()
-    books.delta().update({"n": "500"})
-    wait_until(lambda: try_restore(books, before), 60, "the restore")
+    wait_until(lambda: record_undone_writes(books), 60, "a commit that does not meet one of the compactor's")
     server.granary("put", name, f"id={PERSON}", "at=2024-01-01T00:00:00Z", "n=1")
     assert on_nodes()
 
     failed = server.run("purge", name, "--record", PERSON)
-    assert failed.returncode != 0 and all(it in failed.stderr for it in [*views, "RESTORE"]), failed.stderr
+    assert failed.returncode != 0 and all(it in failed.stderr for it in [*views, "undone acknowledged writes"]), failed.stderr
     assert on_nodes() == files_with(books.directory, PERSON) == []
     for view in views:
         server.granary("feature-view", "delete", view)

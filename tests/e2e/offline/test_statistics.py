@@ -143,14 +143,10 @@ def test_statistics_of_the_flights_and_the_weather_are_those_of_duckdb(server, n
 def test_statistics_of_small_and_odd_data_are_those_of_duckdb(server, name):
     rows = polars.DataFrame({
         "id": [1, 2, 3, 4], "at": ["2024-01-01T08:00:00Z"] * 4, "visibility": [1.0, 10.0, 10.0, None],
-        "large": [2**60 + 1, 2**60 + 3, -(2**63), 2**63 - 1], "odd": [float("nan"), float("inf"), -1e-300, 0.1 + 0.2],
+        "large": [2**60 + 1, 2**60 + 3, -(2**63), 2**63 - 1], "odd": [-1e150, 1e150, -1e-300, 0.1 + 0.2],
         "town": ["a-rare-town", "", "", None], "nothing": polars.Series([None] * 4, dtype=polars.Float64)})
     create(server, name, rows)
-    write(server, name, rows.tail(2), "ingest")
-    server.rows("sql", "SELECT 1", "--wait")
-    directory = Books(server, name).directory / "data"
-    # Only another Delta writer can bring NaN and infinity into a table.
-    rows.head(2).write_delta(directory, mode="append", delta_write_options={"schema_mode": "merge"})
+    write(server, name, rows, "ingest")
     server.granary("delete", name, 3, "--event-time=2024-01-01T08:30:00Z")
     server.granary("delete", name, 4, "--event-time=2024-01-01T08:30:00Z", "--hard")
     [hour] = server.rows("sql", f"""SELECT * FROM "{name}$statistics" WHERE feature = 'visibility'""", "--wait")

@@ -86,7 +86,11 @@ async fn commits_since(table: &OfflineTable, dir: &MetadataDir, shown: DeltaVers
     for version in shown.number + 1..=newest {
         let Some(bytes) = log.read_commit_entry(version).await? else { return Ok(None) };
         let (mut adds, mut removed, mut rewrite) = (Vec::new(), 0, Operation::Overwrite);
-        for action in get_actions(version, &bytes)? {
+        let actions = get_actions(version, &bytes)?;
+        if !crate::table::ancestors::is_own(&actions) {
+            return Ok(None);
+        }
+        for action in actions {
             match action {
                 Action::Add(add) => adds.push(add),
                 Action::Remove(_) => removed += 1,

@@ -72,8 +72,8 @@ impl OfflineTable {
         Ok(match self.removal_retention()? {
             Some(retention) if retention >= RETENTION_MIN => Ok(retention / 7 * 6),
             _ => Err(format!(
-                "{PROPERTY} is {:?}, so the table forgets removed files too early to distinguish them from new ones: set \
-                 it to at least \"interval 1 hour\"",
+                "{PROPERTY} is {:?}, so the table forgets removed files too early to distinguish them from new ones: use \
+                 `granary load`",
                 property.map(String::as_str).unwrap_or_default()
             )),
         })

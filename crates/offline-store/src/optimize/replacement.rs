@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use arrow::array::RecordBatch;
-use deltalake_core::kernel::Action;
+use deltalake_core::kernel::{Action, Add, Remove};
 use deltalake_core::protocol::DeltaOperation;
 use futures::TryStreamExt;
 
@@ -34,18 +34,13 @@ pub(crate) type RowFilter = Arc<dyn Fn(RecordBatch) -> Result<RecordBatch, Error
 impl OfflineTable {
     /// Copies rows of the loaded version's files, of any size and any writer, into files of Granary.
     pub(crate) async fn copy_rows(&self, old: Vec<TableFile>, filter: RowFilter) -> Result<Replacement, Error> {
-        let (stamps, written_at_ms) = (self.import_stamps().await?, self.warehouse.runtime().now_millis());
-        self.check_other_writers().await?;
-        let mixed = self.mixed_files().await?;
+        let (stamps, written_at_ms) = (self.import_stamps()?, self.warehouse.runtime().now_millis());
         let imported: HashMap<_, _> = self.imported_contents()?.into_iter().map(|it| (it.path().clone(), it)).collect();
         let mut writer = FileWriter::new(self, self.warehouse.settings().optimize_memory_bytes);
         let copied = async {
             for file in &old {
                 let copied = async {
-                    let mut batches = match mixed.get(&file.path) {
-                        Some(origins) => self.read_mixed_rows(file, Arc::clone(origins)).await?,
-                        None => self.read_rows(file, &stamps).await?,
-                    };
+                    let mut batches = self.read_rows(file, &stamps).await?;
                     while let Some(batch) = batches.try_next().await? {
                         writer.write(filter(batch)?).await?;
                     }
@@ -128,18 +123,16 @@ impl OfflineTable {
 
     fn replacing_commit(&self, pending: &[Replacement]) -> Result<(Vec<Action>, DeltaOperation), Error> {
         let (old, now_ms) = (old_paths(pending), i64::try_from(self.warehouse.runtime().now_millis()).ok());
-        let (mut actions, mut old_rows) = (Vec::new(), 0);
-        for file in self.delta.snapshot()?.log_data().iter().filter(|file| old.contains(&*file.path())) {
-            // Also if the rows do not change: delta-rs ignores removals that say so when it checks its own OPTIMIZE for
-            // conflicts, and would add these rows a second time.
-            let mut removal = file.remove_action(true);
-            removal.deletion_timestamp = now_ms;
-            actions.push(Action::Remove(removal));
-            old_rows += file.num_records().unwrap_or(0);
-        }
+        let files = self.delta.snapshot()?.log_data();
+        let old: Vec<_> = files.iter().filter(|file| old.contains(&*file.path())).collect();
         let new = || pending.iter().flat_map(|one| &one.new);
-        actions.extend(new().map(|file| Action::Add(file.to_add())));
-        let operation = match new().map(|file| file.rows).sum::<usize>() < old_rows {
+        // Delta's streaming readers skip a commit that changes no data.
+        let data_change =
+            new().map(|file| file.rows).sum::<usize>() < old.iter().filter_map(|it| it.num_records()).sum();
+        let removals = old.iter().map(|file| Remove { deletion_timestamp: now_ms, ..file.remove_action(data_change) });
+        let adds = new().map(|file| Action::Add(Add { data_change, ..file.to_add() }));
+        let actions = removals.map(Action::Remove).chain(adds).collect();
+        let operation = match data_change {
             true => DeltaOperation::Delete { predicate: None },
             false => DeltaOperation::Optimize { predicate: None, target_size: FILE_BYTES.cast_signed() },
         };

@@ -59,6 +59,11 @@ pub(super) fn link_actions(transactions: &Transactions, version: u64, random: i6
     links.map(|(level, link)| Action::Txn(Transaction::new(application(level), link.0)))
 }
 
+/// Whether Granary has made the commit with these actions. The creation of a table does not count.
+pub(crate) fn is_own(actions: &[Action]) -> bool {
+    actions.iter().any(|action| matches!(action, Action::Txn(it) if it.app_id.starts_with(APPLICATION_PREFIX)))
+}
+
 impl OfflineTable {
     /// Whether Granary has committed the loaded version. The creation of a table counts as such a commit.
     pub(crate) async fn is_own_commit(&self) -> Result<bool, Error> {

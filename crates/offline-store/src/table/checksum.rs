@@ -14,7 +14,7 @@ use crate::{Error, OfflineTable};
 /// The table property with the time at which a loss was last accepted, in milliseconds since the Unix epoch.
 pub(crate) const LOSS_PROPERTY: &str = "granary.lossAcceptedAt";
 
-pub(super) const CHECKSUM: &str = "granary.log.checksum";
+const CHECKSUM: &str = "granary.log.checksum";
 /// More than the commits between two checkpoints. A reader does not use the earlier commits.
 const SLOTS: u64 = 128;
 

@@ -131,15 +131,7 @@ impl OfflineTable {
         });
         let mut actions: Vec<Action> = files.iter().map(|file| Action::Add(file.to_add())).collect();
         tag_new_files(&mut actions, self.followed_version() + 1);
-        // A flush that was followed has recorded these.
-        if self.last_flush.is_none() {
-            actions.extend(self.other_writer_actions(&actions).await?);
-            actions.extend(self.update_actions().await?);
-        }
         actions.extend(self.checksum_actions(&*self.followed_transactions().await?, false));
-        if self.lists_unavailable_statistics()? {
-            actions.extend(self.updated_column_list()?.map(|(metadata, _)| Action::Metadata(metadata)));
-        }
         self.write_next(CommitData::new(actions, append_operation(), metadata.collect(), transactions.collect())).await
     }
 
@@ -148,6 +140,10 @@ impl OfflineTable {
         self.check_owner()?;
         // After an erasure, the name of an old commit is free again.
         let (is_newest, version) = (self.later_log_files().await?.is_empty(), self.followed_version() + 1);
+        // A flush that was followed is Granary's.
+        if is_newest && self.last_flush.is_none() {
+            self.check_writer().await?;
+        }
         let write = async {
             if !is_newest {
                 return Err(TransactionError::VersionAlreadyExists(version).into());

@@ -1,7 +1,7 @@
 //! The stamps, times to live and markers of the files in a table's loaded version: from their tags, or else from the
 //! files themselves.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::sync::Arc;
 
 use deltalake_core::kernel::LogicalFileView;
@@ -22,41 +22,18 @@ pub(crate) type ImportStamps = Arc<HashMap<String, WriteStamp>>;
 impl OfflineTable {
     /// The import stamp of each file in [`Self::version`] that Granary did not write, by its path below the table, as
     /// `delta().snapshot()` names it. It counts as the write stamp of rows that have none. Each imported file has a
-    /// stamp of its own, which is later than the write stamps that were in the table. If another program rewrote
-    /// imported files into one, that file has the latest stamp among them. For other files that other programs
-    /// committed it is the modification time in the log; their
-    /// rows may have write stamps.
+    /// stamp of its own, which is later than the write stamps that were in the table.
     ///
     /// Computed once for each version.
     ///
     /// # Errors
-    /// [`Error::Table`], [`Error::ObjectStore`].
-    pub async fn import_stamps(&self) -> Result<ImportStamps, Error> {
-        if let Some(known) = self.import_stamps.get() {
-            return Ok(known.clone());
-        }
-        let (mut stamps, mut untagged) = (HashMap::new(), HashSet::new());
-        for file in self.delta.snapshot()?.log_data().iter() {
-            let Some(stamp) = import_stamp(&file) else { continue };
-            let path = file.path().into_owned();
-            let is_tagged = FileTags::of(&file) != FileTags::default();
-            let stamp = match self.older_import_stamps.get(&path) {
-                Some(known) if !is_tagged => *known,
-                None if !is_tagged => {
-                    untagged.insert(path.clone());
-                    stamp
-                }
-                _ => stamp,
-            };
-            stamps.insert(path, stamp);
-        }
-        if !untagged.is_empty() {
-            let rewritten = self.rewritten_imports(untagged).await?;
-            for (path, origins) in rewritten {
-                stamps.entry(path).and_modify(|stamp| *stamp = origins[origins.len() - 1].imported_at);
-            }
-        }
-        Ok(self.import_stamps.get_or_init(|| Arc::new(stamps)).clone())
+    /// [`Error::Table`].
+    pub fn import_stamps(&self) -> Result<ImportStamps, Error> {
+        let snapshot = self.delta.snapshot()?;
+        let stamp = |file: LogicalFileView| Some((file.path().into_owned(), import_stamp(&file)?));
+        Ok(Arc::clone(
+            self.import_stamps.get_or_init(|| Arc::new(snapshot.log_data().iter().filter_map(stamp).collect())),
+        ))
     }
 
     /// The time to live of the rows of other programs, in seconds, by the paths of [`Self::import_stamps`]. A file
@@ -73,17 +50,14 @@ impl OfflineTable {
         Ok(imported.filter_map(with_ttl).collect())
     }
 
-    /// The markers that the files of the loaded version may have, one summary for each file that may have any. A file
-    /// that another program has committed, and that no scan has tagged yet, is read once for each handle.
+    /// The markers that the files of the loaded version may have, one summary for each file that may have any.
     ///
     /// # Errors
-    /// Those of [`Self::check_other_writers`].
-    pub async fn markers(&self) -> Result<Vec<Markers>, Error> {
-        let untagged = self.read_untagged_files().await?;
+    /// [`Error::Table`].
+    pub fn markers(&self) -> Result<Vec<Markers>, Error> {
         let markers = |file: LogicalFileView| match FileTags::of(&file) {
             FileTags { imported_at: Some(_), .. } => Markers::default(),
-            FileTags { markers: Some(markers), .. } => markers,
-            _ => untagged.get(&file.object_store_path()).copied().unwrap_or(Markers::ANY),
+            FileTags { markers, .. } => markers.unwrap_or(Markers::ANY),
         };
         let files = self.delta.snapshot()?.log_data();
         Ok(files.iter().map(markers).filter(|markers| *markers != Markers::default()).collect())

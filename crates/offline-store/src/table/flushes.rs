@@ -10,7 +10,7 @@ use deltalake_core::logstore::get_actions;
 use futures::future::BoxFuture;
 
 use crate::log_names::LogFileKind;
-use crate::table::checksum::CHECKSUM;
+use crate::table::ancestors::is_own;
 use crate::table::log::LogFile;
 use crate::table::transactions::{ERASURE_TRANSACTION, Transactions};
 use crate::{Error, OfflineTable};
@@ -67,11 +67,11 @@ impl OfflineTable {
         }
         let mut transactions = Transactions::clone(&*self.followed_transactions().await?);
         let Some(commit) = self.delta.log_store().read_commit_entry(file.version).await? else { return Ok(None) };
-        let mut is_own = false;
-        for action in get_actions(file.version, &commit)? {
+        let actions = get_actions(file.version, &commit)?;
+        let is_own = is_own(&actions);
+        for action in actions {
             match action {
                 Action::Txn(transaction) if transaction.app_id != ERASURE_TRANSACTION => {
-                    is_own |= transaction.app_id == CHECKSUM;
                     transactions.by_application.insert(transaction.app_id, transaction.version);
                 }
                 Action::Add(_) | Action::CommitInfo(_) => {}

@@ -29,7 +29,7 @@ pub(super) fn owner_properties(group: &FeatureGroup, warehouse: &Warehouse) -> R
 impl Warehouse {
     /// Gives the table of an earlier owner of this warehouse to the present one, so that the commits of the old cluster
     /// fail. Creates the table of a live group that has none, so that the old cluster cannot. `None` for other groups
-    /// without a table, and for a group that is being dropped. Can be repeated.
+    /// without a table, and for a group that is being dropped. Takes back the commits of other programs. Can be repeated.
     ///
     /// These commits are not witnessed, so [`Self::check_witness`] still reports what the table has lost.
     ///
@@ -44,6 +44,13 @@ impl Warehouse {
             let owner = self.required_owner()?;
             if group.offline.is_none() || group.status == FeatureGroupStatus::Dropping {
                 return Ok(None);
+            }
+            if let Some(foreign) = self.unchecked().foreign_commits(group).await?
+                && let Some(named) = foreign.own.named_owner()?
+                && named.generation <= owner.generation
+                && self.has_had_owner(named).await?
+            {
+                foreign.take_back().await?;
             }
             let attempts = self.settings().commit_attempts_max;
             for _ in 0..attempts {
@@ -72,7 +79,9 @@ impl Warehouse {
     ) -> BoxFuture<'a, Result<Option<OfflineTable>, Error>> {
         Box::pin(async move {
             let table = OfflineTable::read_existing(group, self.log_store(group)?, &self.unchecked()).await?;
-            table.map(|table| table.check_owner().map(|()| table)).transpose()
+            let Some(table) = table else { return Ok(None) };
+            table.check_writer().await?;
+            table.check_owner().map(|()| Some(table))
         })
     }
 }
@@ -112,11 +121,13 @@ impl OfflineTable {
         })
     }
 
-    /// Refuses the table of another cluster, and that of another group, whose offsets would hide this group's events. A
-    /// table that another program has created belongs to nobody yet.
+    /// Refuses the table of another cluster, and that of another group, whose offsets would hide this group's events.
     pub(super) fn check_owner(&self) -> Result<(), Error> {
         let (owner, properties) = (self.warehouse.owner()?, self.delta.snapshot()?.metadata().configuration());
-        let Some(group) = properties.get(GROUP_PROPERTY) else { return Ok(()) };
+        let Some(group) = properties.get(GROUP_PROPERTY) else {
+            let reason = format!("another program has created {}, so move it away", self.url());
+            return Err(Error::TableMismatch { group: self.group.id, reason });
+        };
         if let Some(owner) = owner {
             let found = match (properties.get(GENERATION_PROPERTY), properties.get(CLUSTER_PROPERTY)) {
                 (Some(generation), Some(cluster)) => format!("{generation}-{cluster}"),
@@ -132,17 +143,5 @@ impl OfflineTable {
             return Err(Error::TableMismatch { group: self.group.id, reason });
         }
         Ok(())
-    }
-
-    /// Sets the properties of a table that belongs to nobody yet.
-    pub(super) async fn adopt(&mut self) -> Result<(), Error> {
-        let (warehouse, attempts) = (self.warehouse.clone(), self.warehouse.settings().commit_attempts_max);
-        for _ in 0..attempts {
-            if self.delta.snapshot()?.metadata().configuration().contains_key(GROUP_PROPERTY) {
-                return Ok(());
-            }
-            self.try_set_owner(&warehouse).await?;
-        }
-        Err(Error::Busy { attempts })
     }
 }

@@ -1,23 +1,20 @@
-//! Statistics by which readers skip files are never narrower than the values, and are listed only if every file has
-//! them.
+//! Statistics by which readers skip files are never narrower than the values, and every file has those
+//! that the table lists.
 
 use std::sync::Arc;
 
 use arrow::array::{ArrayRef, AsArray, Float64Array, Int64Array, StringArray};
 use arrow::datatypes::Int64Type;
-use deltalake_core::kernel::{Action, Add};
-use granary_offline_store::{OfflineTable, Options, RejectedFiles, Settings, Warehouse, WrittenFile};
+use granary_offline_store::{OfflineTable, Options, RejectedFiles, Settings, Warehouse};
 use granary_types::{EventTime, FeatureGroup, FeatureType};
-use object_store::ObjectStoreExt;
 use object_store::memory::InMemory;
-use object_store::path::Path;
 use proptest::collection::vec;
 use proptest::prelude::*;
 use serde_json::Value;
 use url::Url;
 
 use crate::external_files::{from_spark, import_files, parquet, put as put_file};
-use crate::support::{append, commit, group, group_of, memory_warehouse, put, query, set_property, simple, stream};
+use crate::support::{append, group, group_of, memory_warehouse, put, query, simple, stream};
 
 const LISTED: &str = "delta.dataSkippingStatsColumns";
 const ALL: &str = "id,at,granary_event_time";
@@ -231,86 +228,14 @@ async fn new_tables_list_the_columns_with_statistics() {
     assert_eq!(understood.map(|columns| columns.len()), Some(3));
 }
 
-/// Adds a file without tags and with these statistics, as another Delta writer may.
-async fn add_untagged(
-    table: &mut OfflineTable,
-    row: granary_offline_store::OfflineRow,
-    stats: impl Fn(&WrittenFile) -> Value,
-) {
-    let file = table.write_files(vec![row]).await.expect("files").remove(0);
-    let (size, stats) = (i64::try_from(file.size).expect("small"), Some(stats(&file).to_string()));
-    commit(table, vec![Action::Add(Add { path: file.path, size, stats, data_change: true, ..Add::default() })]).await;
-}
-
 #[tokio::test]
-async fn files_without_tags_get_their_statistics_and_the_table_its_list() {
-    let warehouse = memory_warehouse().await;
-    let group = group();
-    let mut table = warehouse.table(&group).await.expect("a table");
-    set_property(&mut table, LISTED, None).await;
-    let time_only = |file: &WrittenFile| {
-        let mut stats = parsed(&file.stats);
-        for range in ["minValues", "maxValues", "nullCount"] {
-            stats[range] = serde_json::json!({ "granary_event_time": stats[range]["granary_event_time"] });
-        }
-        stats
-    };
-    add_untagged(&mut table, simple(&group, stream(1), 1, "a", 8), time_only).await;
-    // The next flush updates the list, in its own commit.
-    append(&mut table, 0, vec![simple(&group, stream(1), 2, "b", 8)]).await.expect("a commit");
-    table.refresh().await.expect("newest");
-    assert_eq!(listed(&table).as_deref(), Some("granary_event_time"));
-
-    // A scan of the directory reads the missing statistics.
-    put_file(&table, "old.parquet", from_spark(&["c"])).await;
-    let size = i64::try_from(from_spark(&["c"]).len()).expect("small");
-    let (path, stats) = ("old.parquet".to_owned(), Some(r#"{"numRecords":1}"#.to_owned()));
-    // The time must not be before the file was written, or it would count as another file.
-    let modification_time = chrono::Utc::now().timestamp_millis() + 1;
-    let imported = Add { path, size, stats, modification_time, data_change: true, ..Add::default() };
-    commit(&mut table, vec![Action::Add(imported)]).await;
-    let mut rejected = RejectedFiles::default();
-    import_files(&mut table, &mut rejected).await;
-    assert_eq!(listed(&table).as_deref(), Some(ALL));
+async fn written_and_imported_files_have_the_listed_statistics() {
+    let mut table = memory_warehouse().await.table(&group()).await.expect("a table");
+    append(&mut table, 0, vec![simple(&group(), stream(1), 1, "a", 8)]).await.expect("a commit");
+    put_file(&table, "theirs.parquet", from_spark(&["b"])).await;
+    import_files(&mut table, &mut RejectedFiles::default()).await;
+    assert_eq!((listed(&table).as_deref(), stats_of(&table).len()), (Some(ALL), 2));
     for (path, stats) in stats_of(&table) {
         assert!(is_bounded(&stats, "id") && is_bounded(&stats, "at"), "{path}: {stats}");
     }
-    let stamps = table.import_stamps().await.expect("stamps");
-    let moment = u64::try_from(modification_time).expect("after 1970") * 1_000_000;
-    assert_eq!((stamps.len(), stamps["old.parquet"].0), (1, moment), "its tag says the time that counted before");
-    let version = table.version();
-    import_files(&mut table, &mut rejected).await;
-    assert_eq!(table.version(), version, "nothing is left to be done");
-}
-
-#[tokio::test]
-async fn the_list_follows_files_of_other_writers() {
-    let warehouse = memory_warehouse().await;
-    let group = group();
-    let mut table = warehouse.table(&group).await.expect("a table");
-    append(&mut table, 0, vec![simple(&group, stream(1), 1, "a", 8)]).await.expect("a commit");
-    table.refresh().await.expect("newest");
-    // Longer than the list of columns that Granary's files have.
-    set_property(&mut table, LISTED, Some("id,at,granary_event_time,age")).await;
-    append(&mut table, 1, vec![simple(&group, stream(1), 2, "a", 8)]).await.expect("a commit");
-    table.refresh().await.expect("newest");
-    assert_eq!(listed(&table).as_deref(), Some(ALL));
-
-    // Files without statistics: one can be read, the other cannot.
-    let add = |path: &str, size: usize| {
-        let size = i64::try_from(size).expect("small");
-        Action::Add(Add { path: path.to_owned(), size, data_change: true, ..Add::default() })
-    };
-    let bytes = from_spark(&["b"]);
-    put_file(&table, "others.parquet", bytes.clone()).await;
-    commit(&mut table, vec![add("others.parquet", bytes.len())]).await;
-    let mut rejected = RejectedFiles::default();
-    import_files(&mut table, &mut rejected).await;
-    assert_eq!(listed(&table).as_deref(), Some(ALL));
-    assert!(stats_of(&table).iter().all(|(_, stats)| is_bounded(stats, "id")));
-    commit(&mut table, vec![add("gone.parquet", 100)]).await;
-    import_files(&mut table, &mut rejected).await;
-    assert_eq!(listed(&table).as_deref(), Some(""));
-    let store = table.delta().log_store().object_store(None);
-    assert!(store.head(&Path::from("gone.parquet")).await.is_err());
 }

@@ -81,9 +81,10 @@ async fn a_rewrite_that_began_before_cannot_bring_the_record_back() {
 async fn a_reader_whose_log_is_deleted_must_be_told_to_open_the_table_again() {
     let warehouse = memory_warehouse().await;
     let mut table = six_files(&warehouse).await;
-    let reader = warehouse.table(&group()).await.expect("the table");
+    let mut reader = warehouse.table(&group()).await.expect("the table");
     erase(&mut table, WriteStamp(u64::MAX)).await;
-    let read = reader.last_erasure().await;
+    assert_eq!(reader.last_erasure().await.expect("that of its own version"), None);
+    let read = reader.refresh().await;
     assert!(matches!(read, Err(Error::LogReplaced { .. })), "{read:?}");
 }
 

@@ -218,6 +218,7 @@ async fn removed_files_are_not_imported_again() {
     let mut rejected = RejectedFiles::default();
     assert_eq!(import_files(&mut table, &mut rejected).await.files, ["part-1.parquet"]);
     table.delta().clone().delete().with_predicate(col("id").eq(lit("a"))).await.expect("deleted");
+    crate::support::commit(&mut table, Vec::new()).await;
     assert_eq!(ages(&mut table).await, Vec::<i64>::new());
     assert_eq!(import_files(&mut table, &mut RejectedFiles::default()).await, ImportSummary::default());
     assert_eq!(ages(&mut table).await, Vec::<i64>::new());
@@ -475,6 +476,7 @@ async fn removed_files_do_not_hide_new_files() {
     }
     assert_eq!(import_files(&mut table, &mut RejectedFiles::default()).await.files.len(), 1_000);
     table.delta().clone().delete().await.expect("deleted");
+    crate::support::commit(&mut table, Vec::new()).await;
     put(&table, "b.parquet", from_spark(&["b"])).await;
     assert_eq!(import_files(&mut table, &mut RejectedFiles::default()).await.files, ["b.parquet"]);
 }
@@ -522,14 +524,14 @@ async fn a_copy_of_an_imported_file_keeps_its_import_stamp() {
     let mut table = memory_warehouse().await.table(&group()).await.expect("a table");
     put(&table, "a.parquet", with_age(1)).await;
     import_files(&mut table, &mut RejectedFiles::default()).await;
-    let (before, stamps) = (table.state().await.expect("a commit"), table.import_stamps().await.expect("stamps"));
+    let (before, stamps) = (table.state().await.expect("a commit"), table.import_stamps().expect("stamps"));
 
     put(&table, "a.parquet", with_age(1)).await;
     for _ in 0..2 {
         assert_eq!(import_files(&mut table, &mut RejectedFiles::default()).await, ImportSummary::default());
         assert_eq!(table.version(), before.version + 1, "the new ETag is noted once");
     }
-    assert_eq!(table.import_stamps().await.expect("stamps"), stamps);
+    assert_eq!(table.import_stamps().expect("stamps"), stamps);
     assert_eq!(table.files_added_since(before).await.expect("a log"), Some(Vec::new()));
     assert_eq!(ages(&mut table).await, [1]);
 }

@@ -6,9 +6,7 @@ use std::sync::Arc;
 use apache_avro::Reader;
 use apache_avro::types::Value as Avro;
 use arrow::datatypes::DataType;
-use deltalake_core::kernel::transaction::{CommitBuilder, TableReference};
 use deltalake_core::kernel::{Action, Add};
-use deltalake_core::protocol::{DeltaOperation, SaveMode};
 use futures::TryStreamExt;
 use granary_offline_store::{Error, OfflineTable, Options, Settings, Warehouse, is_proposed_metadata};
 use granary_test_object_store::{Fault, FaultyStore, is_iceberg_put};
@@ -21,7 +19,7 @@ use parquet::arrow::arrow_reader::ParquetRecordBatchReaderBuilder;
 use serde_json::Value;
 use url::Url;
 
-use crate::support::{append, group, group_of, put, simple, stream, warehouse};
+use crate::support::{append, commit, group, group_of, put, simple, stream, warehouse};
 
 const ABOVE: &str = "warehouse/lake/features/123/sagemaker/eu/offline-store/customers-1";
 
@@ -339,13 +337,6 @@ async fn a_new_feature_gets_a_new_field_id_and_schema() {
     assert!(document["properties"]["schema.name-mapping.default"].as_str().expect("a mapping").contains("\"age\""));
 }
 
-async fn commit(table: &OfflineTable, action: Action, mode: SaveMode) {
-    let snapshot = table.delta().snapshot().expect("loaded");
-    let operation = DeltaOperation::Write { mode, partition_by: None, predicate: None };
-    let commit = CommitBuilder::default().with_actions(vec![action]);
-    commit.build(Some(snapshot as &dyn TableReference), table.delta().log_store(), operation).await.expect("a commit");
-}
-
 #[tokio::test]
 async fn files_without_a_day_are_published_and_files_without_a_row_count_are_refused() {
     let store = Arc::new(InMemory::new());
@@ -356,7 +347,7 @@ async fn files_without_a_day_are_published_and_files_without_a_row_count_are_ref
     table.publish_iceberg().await.expect("published");
     let stats = r#"{"numRecords": 7, "minValues": {"granary_event_time": "2024-01-01T00:00:00Z"}}"#;
     let theirs = Add { path: "part-0.parquet".into(), size: 9, data_change: true, ..Add::default() };
-    commit(&table, Action::Add(Add { stats: Some(stats.into()), ..theirs.clone() }), SaveMode::Append).await;
+    commit(&mut table, vec![Action::Add(Add { stats: Some(stats.into()), ..theirs.clone() })]).await;
     assert_eq!(table.publish_iceberg().await.expect("published"), Some(2));
     let document = assert_published(&reader, &mut table).await;
     assert_eq!(document["partition-specs"][1], serde_json::json!({ "spec-id": 1, "fields": [] }));
@@ -364,7 +355,7 @@ async fn files_without_a_day_are_published_and_files_without_a_row_count_are_ref
     let specs: Vec<i64> = reader.avro(list).await.iter().map(|one| number(&one["partition_spec_id"])).collect();
     assert_eq!(specs, [0, 1]);
 
-    commit(&table, Action::Add(Add { path: "part-1.parquet".into(), ..theirs }), SaveMode::Append).await;
+    commit(&mut table, vec![Action::Add(Add { path: "part-1.parquet".into(), ..theirs })]).await;
     let refused = table.publish_iceberg().await.expect_err("the log has no row count");
     assert!(matches!(&refused, Error::Iceberg { reason } if reason.contains("part-1.parquet")), "{refused}");
     assert_eq!(reader.newest().await, document, "what was shown stays");
@@ -382,7 +373,7 @@ async fn removed_files_are_not_published() {
     }
     let views = table.delta().snapshot().expect("loaded").log_data();
     let gone = views.iter().next().expect("a file").remove_action(true);
-    commit(&table, Action::Remove(gone), SaveMode::Overwrite).await;
+    commit(&mut table, vec![Action::Remove(gone)]).await;
     assert_eq!(table.publish_iceberg().await.expect("published"), Some(4));
     let document = assert_published(&reader, &mut table).await;
     assert_eq!(files_in_log(&table).len(), 2);
@@ -493,7 +484,7 @@ async fn a_file_that_the_log_names_twice_is_published_once() {
     let stats = Some(r#"{"numRecords": 7}"#.to_owned());
     let theirs = Add { path: "part-0.parquet".into(), size: 9, data_change: true, stats, ..Add::default() };
     for _ in 0..2 {
-        commit(&table, Action::Add(theirs.clone()), SaveMode::Append).await;
+        commit(&mut table, vec![Action::Add(theirs.clone())]).await;
         table.publish_iceberg().await.expect("published");
         assert_published(&reader, &mut table).await;
     }
@@ -509,7 +500,7 @@ async fn the_day_in_a_path_of_another_program_is_not_trusted() {
     let stats = Some(r#"{"numRecords": 7}"#.to_owned());
     let path = "x7Kq0b2Z/at_trunc=2024-01-31/part-0.parquet".to_owned();
     let theirs = Add { path, size: 9, data_change: true, stats, ..Add::default() };
-    commit(&table, Action::Add(theirs), SaveMode::Append).await;
+    commit(&mut table, vec![Action::Add(theirs)]).await;
     append_one(&mut table, &group, 1).await;
     table.publish_iceberg().await.expect("published");
     let document = assert_published(&reader, &mut table).await;

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::time::Duration;
 
-use deltalake_core::kernel::Action;
 use futures::TryStreamExt;
 use granary_offline_store::{AsOf, Error, OfflineTable, RejectedFiles, Settings};
 use object_store::ObjectStoreExt;
@@ -11,7 +10,7 @@ use object_store::path::Path;
 
 use crate::external_files::{from_spark, import_files, put};
 use crate::optimize::{flush, warehouse_with};
-use crate::support::{commit, group, sequences, set_property, stream};
+use crate::support::{group, sequences, stream};
 
 /// The versions of the log's files whose names end like this.
 async fn versions(table: &OfflineTable, suffix: &str) -> Vec<u64> {
@@ -99,36 +98,6 @@ async fn a_commit_of_another_copy_in_the_middle_of_the_log_is_a_loss_until_it_is
 async fn restore(table: &OfflineTable, version: u64) {
     for lost in version + 1..=table.version() {
         table.delta().object_store().delete(&Path::from(format!("_delta_log/{lost:020}.json"))).await.expect("deleted");
-    }
-}
-
-#[tokio::test]
-async fn a_restore_from_before_a_delete_of_another_program_is_a_loss() {
-    for has_later_flush in [false, true] {
-        let (warehouse, _) = warehouse_with(Settings::default()).await;
-        let (mut table, mut rejected) = (warehouse.table(&group()).await.expect("a table"), RejectedFiles::default());
-        flush(&mut table, 0).await;
-        import_files(&mut table, &mut rejected).await;
-        let backup = table.version();
-        assert_eq!(table.witness().await.expect("a witness").changed_at_us, 0, "all commits are Granary's");
-        let files = table.delta().snapshot().expect("loaded").log_data();
-        let removals = files.iter().map(|file| Action::Remove(file.remove_action(true))).collect();
-        commit(&mut table, removals).await;
-        if has_later_flush {
-            flush(&mut table, 2).await;
-        }
-        import_files(&mut table, &mut rejected).await;
-        let witnessed = table.version();
-        import_files(&mut table, &mut rejected).await;
-        assert_eq!(table.version(), witnessed, "the commit is noted once");
-        warehouse.check_witness(&group(), None).await.expect("an intact table");
-
-        restore(&table, backup).await;
-        let mut table = warehouse.table(&group()).await.expect("a table");
-        set_property(&mut table, "owner", Some("another program")).await;
-        flush(&mut table, 2).await;
-        import_files(&mut table, &mut RejectedFiles::default()).await;
-        assert!(matches!(warehouse.check_witness(&group(), None).await, Err(Error::ChangesLost { .. })));
     }
 }
 

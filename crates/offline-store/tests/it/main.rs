@@ -6,6 +6,7 @@ mod commits;
 mod data_skipping;
 mod erasure;
 mod external_files;
+mod foreign_commits;
 mod iceberg;
 mod import_stamps;
 mod log;

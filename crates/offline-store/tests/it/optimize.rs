@@ -131,7 +131,7 @@ pub(crate) async fn rewrite_must_keep_all_values_and_sort_them() {
         assert!(import_files(&mut table, &mut RejectedFiles::default()).await.files.is_empty());
         assert_eq!(all_rows(&mut table).await, before);
         assert_eq!(table.offsets(&[stream(1)]).await.expect("offsets")[&stream(1)], 4);
-        assert_eq!(table.import_stamps().await.expect("stamps").keys().collect::<Vec<_>>(), ["other.parquet"]);
+        assert_eq!(table.import_stamps().expect("stamps").keys().collect::<Vec<_>>(), ["other.parquet"]);
         assert_eq!(table.plan_optimize(OptimizeScope::SmallFiles).expect("a plan").small_files(), 0);
 
         let paths =
@@ -169,28 +169,13 @@ pub(crate) async fn rewrites_and_flushes_at_the_same_time_must_keep_each_event_o
 }
 
 #[tokio::test]
-pub(crate) async fn rewrite_and_optimize_of_delta_rs_must_not_both_add_the_rows() {
+async fn an_optimization_changes_no_data_for_streaming_readers_and_its_files_have_their_version() {
     let mut table = six_files(&memory_warehouse().await).await;
-    let stale = table.delta().clone();
     rewrite(&mut table).await.expect("an optimization");
-    stale.optimize().await.expect_err("a conflict");
-    assert_eq!(sequences(&mut table).await, [1, 2, 3, 4, 5, 6]);
-
-    let mut table = six_files(&memory_warehouse().await).await;
-    table.delta().clone().optimize().await.expect("a commit");
-    assert_eq!(rewrite(&mut table).await.expect("nothing to commit"), OptimizeSummary::default());
-    assert_eq!(sequences(&mut table).await, [1, 2, 3, 4, 5, 6]);
-}
-
-#[tokio::test]
-pub(crate) async fn rewrite_must_not_bring_back_rows_that_were_deleted_meanwhile() {
-    let mut table = six_files(&memory_warehouse().await).await;
-    table.delta().clone().delete().with_predicate("granary_sequence = 3").await.expect("a commit");
-    assert_eq!(
-        rewrite(&mut table).await.expect("an optimization"),
-        OptimizeSummary { removed_files: 3, added_files: 1 }
-    );
-    assert_eq!(sequences(&mut table).await, [1, 2, 4, 5, 6]);
+    let commit = table.delta().log_store().read_commit_entry(table.version()).await.expect("a log").expect("a commit");
+    let text = String::from_utf8_lossy(&commit);
+    assert_eq!((text.matches(r#""dataChange":false"#).count(), text.contains(r#""dataChange":true"#)), (8, false));
+    assert_eq!(text.matches(&format!(r#""granary.addedIn":"{}""#, table.version())).count(), 2);
 }
 
 #[tokio::test]

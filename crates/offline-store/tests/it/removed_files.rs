@@ -7,7 +7,7 @@ use deltalake_core::checkpoints::create_checkpoint;
 use granary_offline_store::{OfflineTable, RejectedFiles};
 
 use crate::external_files::{from_spark, import_files, put};
-use crate::support::{append, group, memory_warehouse, query, set_property, simple, stream};
+use crate::support::{append, commit, group, memory_warehouse, query, set_property, simple, stream};
 
 const RETENTION: &str = "delta.deletedFileRetentionDuration";
 
@@ -15,11 +15,12 @@ async fn count(table: &mut OfflineTable) -> i64 {
     query(table, "SELECT count(*) FROM t").await[0].column(0).as_primitive::<Int64Type>().value(0)
 }
 
-/// Compacts the table and writes a checkpoint, as `DeltaTable.optimize.compact` and `create_checkpoint` do. Then the
+/// Compacts the table and writes a checkpoint, as `DeltaTable.optimize.compact` and `create_checkpoint` did under 0.1.0. Then the
 /// log has forgotten the files that were compacted.
 async fn compact_and_forget(table: &mut OfflineTable) {
-    let compacted = table.delta().clone().optimize().await.expect("compacted").0;
-    create_checkpoint(&compacted, None).await.expect("a checkpoint");
+    table.delta().clone().optimize().await.expect("compacted");
+    commit(table, Vec::new()).await;
+    create_checkpoint(table.delta(), None).await.expect("a checkpoint");
 }
 
 async fn with_files() -> (OfflineTable, RejectedFiles) {

@@ -6,7 +6,7 @@ use arrow::array::{AsArray, RecordBatch};
 use arrow::datatypes::Int64Type;
 use deltalake_core::datafusion::prelude::SessionContext;
 use deltalake_core::kernel::transaction::{CommitBuilder, TableReference};
-use deltalake_core::kernel::{Action, MetadataExt};
+use deltalake_core::kernel::{Action, MetadataExt, Transaction};
 use deltalake_core::protocol::{DeltaOperation, SaveMode};
 use granary_offline_store::{OfflineRow, OfflineTable, OffsetMove, Operation, Options, Warehouse};
 use granary_types::record::RawValue;
@@ -133,16 +133,14 @@ pub(crate) async fn append(
     table.append(&files, &[OffsetMove { stream, expected, new }]).await
 }
 
-/// Commits actions as another Delta writer does.
-pub(crate) async fn commit(table: &mut OfflineTable, actions: Vec<Action>) {
-    commit_as(table, DeltaOperation::Write { mode: SaveMode::Append, partition_by: None, predicate: None }, actions)
-        .await;
-}
-
-/// As [`commit`], with another operation than a write.
-pub(crate) async fn commit_as(table: &mut OfflineTable, operation: DeltaOperation, actions: Vec<Action>) {
-    let delta = table.delta();
+/// Commits any actions in Granary's name, which gives a table what other programs could give it under version 0.1.0.
+pub(crate) async fn commit(table: &mut OfflineTable, mut actions: Vec<Action>) {
+    let mut delta = table.delta().clone();
+    delta.load().await.expect("the newest version");
+    let version = delta.version().expect("loaded").cast_signed() + 1;
+    actions.push(Action::Txn(Transaction::new("granary.log.ancestor.31", version << 31)));
     let on = Some(delta.snapshot().expect("loaded") as &dyn TableReference);
+    let operation = DeltaOperation::Write { mode: SaveMode::Overwrite, partition_by: None, predicate: None };
     CommitBuilder::default().with_actions(actions).build(on, delta.log_store(), operation).await.expect("committed");
     table.refresh().await.expect("newest");
 }

@@ -252,7 +252,7 @@ impl History {
         (first_us, last_us): (i64, i64),
         columns: &[&str],
     ) -> Result<SendableRecordBatchStream, Error> {
-        let mut markers = table.markers().await?;
+        let mut markers = table.markers()?;
         // The markers of expiries are no puts anyway.
         markers.iter_mut().for_each(|markers| markers.has_expiries = false);
         let rows = valid_rows::provider(Arc::clone(&self.table), table.group(), &markers, None)?;

@@ -79,7 +79,7 @@ pub(super) async fn patched_table(
     version: Option<&OfflineTable>,
 ) -> Result<Option<PatchedTable>, Error> {
     let Some(version) = version else { return Ok(None) };
-    let markers = version.markers().await?;
+    let markers = version.markers()?;
     let table = || {
         Ok(PatchedTable::new(
             Arc::clone(group),

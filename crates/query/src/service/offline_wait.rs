@@ -13,9 +13,10 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::join_all;
+use futures::future::{BoxFuture, join_all};
 use granary_auth::{Action, Caller, Resource};
 use granary_catalog::{CatalogSync, CatalogView};
+use granary_offline_store::Warehouse;
 use granary_proto::internal::change_log_client::ChangeLogClient;
 use granary_proto::internal::shard_client::ShardClient;
 use granary_proto::internal::shard_read_response::Result as Barrier;
@@ -40,6 +41,8 @@ const READS_LEN_MAX: usize = 64 << 10;
 /// The pause between two polls is this part of the time so far, and at least this long.
 const POLLS_PER_WAIT: u32 = 8;
 const POLL_PAUSE_MIN: Duration = Duration::from_millis(15);
+/// A wait that has taken this long looks whether a table is stopped.
+const STOP_CHECK_AFTER: Duration = Duration::from_secs(2);
 /// The most failing tables that an error names.
 const NAMED_TABLES_MAX: usize = 10;
 
@@ -50,6 +53,7 @@ pub(crate) struct OfflineWaiter {
     catalog: watch::Receiver<Arc<CatalogView>>,
     catalog_sync: Arc<CatalogSync>,
     replicas: Arc<ReplicaClient>,
+    warehouse: Arc<Warehouse>,
     wait_default: Duration,
     poll_interval: Duration,
     call_timeout: Duration,
@@ -133,12 +137,14 @@ impl OfflineWaiter {
         catalog: watch::Receiver<Arc<CatalogView>>,
         catalog_sync: Arc<CatalogSync>,
         replicas: Arc<ReplicaClient>,
+        warehouse: Arc<Warehouse>,
         settings: &Settings,
     ) -> Self {
         let call_timeout = settings.node_call_timeout;
         Self {
             catalog_sync,
             replicas,
+            warehouse,
             runtime,
             catalog,
             wait_default: settings.wait_default,
@@ -151,7 +157,8 @@ impl OfflineWaiter {
     ///
     /// # Errors
     /// `NotFound` or `Forbidden` for the feature group; `Unavailable` if a shard has not reported its last event before
-    /// the timeout, so that the number of pending events is not known, or if an awaited table fails at the timeout.
+    /// the timeout, so that the number of pending events is not known, or if an awaited table fails at the timeout;
+    /// `Corrupt` for a table that another program has stopped.
     pub(crate) async fn wait(
         &self,
         caller: &Caller,
@@ -171,10 +178,37 @@ impl OfflineWaiter {
         if !group.is_empty() {
             GroupAccess::new(caller, Arc::clone(&catalog))?.group(Action::DescribeFeatureGroup, group)?;
         }
-        match mentioned_groups(&catalog, if uses_reads { &request.reads } else { group }) {
-            Some(groups) if groups.is_empty() => response(&[], true),
-            groups => self.wait_until(Some(caller), &groups.unwrap_or_default(), Goal::Flushed, until).await,
+        let groups = match mentioned_groups(&catalog, if uses_reads { &request.reads } else { group }) {
+            Some(groups) if groups.is_empty() => return response(&[], true),
+            groups => groups.unwrap_or_default(),
+        };
+        tokio::select! {
+            biased;
+            waited = self.wait_until(Some(caller), &groups, Goal::Flushed, until) => waited,
+            Some(stop) = self.find_stop(caller, &catalog, &groups) => Err(stop),
         }
+    }
+
+    /// The error of an awaited table that another program has stopped, so that no wait helps. Only for groups that
+    /// `caller` may describe.
+    fn find_stop<'a>(
+        &'a self,
+        caller: &'a Caller,
+        catalog: &'a CatalogView,
+        groups: &'a [u32],
+    ) -> BoxFuture<'a, Option<Error>> {
+        Box::pin(async move {
+            self.runtime.sleep(STOP_CHECK_AFTER).await;
+            for group in groups.iter().filter_map(|id| catalog.group_by_id(FeatureGroupId(*id))) {
+                if caller.may(Action::DescribeFeatureGroup, Resource::Group(group)).ok()?
+                    && let Err(stop @ granary_offline_store::Error::ForeignCommit { .. }) =
+                        self.runtime.run_outside_simulation(self.warehouse.existing_table(group)).await
+                {
+                    return Some(Error::new(stop.kind(), stop.to_string()));
+                }
+            }
+            None
+        })
     }
 
     /// Waits for the tables that a query mentions in `reads`. Leaves the query a part of its `timeout`.
@@ -189,9 +223,12 @@ impl OfflineWaiter {
     ) -> Result<(), Error> {
         let request = WaitForOfflineRequest { reads, ..WaitForOfflineRequest::default() };
         let waited = self.wait(caller, &request, Some(timeout.mul_f64(0.8))).await;
-        waited.and_then(|waited| check_caught_up(&waited)).map_err(|error| Error {
-            message: format!("{}; `--no-wait`, in Python `wait=False`, reads what is there", error.message),
-            ..error
+        waited.and_then(|waited| check_caught_up(&waited)).map_err(|error| match error.kind {
+            ErrorKind::Corrupt => error,
+            _ => Error {
+                message: format!("{}; `--no-wait`, in Python `wait=False`, reads what is there", error.message),
+                ..error
+            },
         })
     }
 

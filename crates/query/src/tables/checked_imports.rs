@@ -1,9 +1,7 @@
 //! Refuses to read files of other programs that are not as the table's log describes them.
 //!
-//! * Each read of such a file is verified. A file that the query skips needs no check, because it is skipped for the
-//!   content that the table's version has.
-//! * If another Delta writer has mixed several imports into one file, the write times and expiries of its rows are not known. So a scan
-//!   that needs them is refused.
+//! Each read of such a file is verified. A file that the query skips needs no check, because it is skipped for the
+//! content that the table's version has.
 
 use std::collections::HashMap;
 use std::ops::Range;
@@ -12,8 +10,8 @@ use std::sync::Arc;
 use arrow::datatypes::SchemaRef;
 use bytes::Bytes;
 use datafusion::catalog::{Session, TableProvider};
+use datafusion::common::Statistics;
 use datafusion::common::tree_node::{Transformed, TreeNode};
-use datafusion::common::{Column, Statistics};
 use datafusion::datasource::listing::PartitionedFile;
 use datafusion::datasource::physical_plan::parquet::DefaultParquetFileReaderFactory;
 use datafusion::datasource::physical_plan::{FileScanConfigBuilder, ParquetFileReaderFactory, ParquetSource};
@@ -31,7 +29,6 @@ use granary_offline_store::{ImportedContent, OfflineTable};
 use object_store::ObjectStore;
 use object_store::path::Path;
 
-use super::FILE;
 use crate::Error;
 use crate::type_erased::scan_by_plan_scan;
 
@@ -91,11 +88,6 @@ impl CheckedImports {
     ) -> BoxFuture<'a, Result<Arc<dyn ExecutionPlan>>> {
         Box::pin(async move {
             let plan = self.provider.scan(state, projection, filters, limit).await?;
-            // Write times and expiries are looked up by this column.
-            let is_file = |column: &&Column| column.name == FILE;
-            if plan.schema().index_of(FILE).is_ok() || filters.iter().any(|it| it.column_refs().iter().any(is_file)) {
-                self.table.check_import_stamps().await.map_err(Error::from)?;
-            }
             let store = self.table.file_store().map_err(Error::from)?;
             let rewrite = |node: Arc<dyn ExecutionPlan>| {
                 let checked = node.downcast_ref().and_then(|scan| self.with_checked_readers(scan, &store));

@@ -62,7 +62,7 @@ impl Imports {
 
     /// Reads the imports from the loaded version of `table`.
     pub(crate) async fn of(table: &OfflineTable) -> Result<Self, Error> {
-        let stamps = table.import_stamps().await?;
+        let stamps = table.import_stamps()?;
         let ttls = if stamps.is_empty() { HashMap::new() } else { table.import_ttls()? };
         let import = |(path, stamp): (&String, &WriteStamp)| {
             let url = table.url().join(path).map_err(|error| DataFusionError::External(Box::new(error)))?;
@@ -109,9 +109,6 @@ pub(crate) async fn provider(
             None => all,
         }
     };
-    if !imports.by_url.is_empty() {
-        table.check_other_writers().await?;
-    }
     let checked = |provider| CheckedImports::wrap(provider, table, &imports.contents);
     let plain = checked(builder().await?);
     if imports.by_url.is_empty() && files.is_none() {

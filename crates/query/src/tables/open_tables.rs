@@ -321,7 +321,7 @@ impl QueryTables {
     ) -> Result<(Scannable, Vec<Markers>), Error> {
         let all = self.open_scannable(group, as_of).await?;
         let Some(table) = &all.table else { return Ok((all, Vec::new())) };
-        let markers = table.markers().await?;
+        let markers = table.markers()?;
         if markers.iter().any(|markers| markers.has_unordered) {
             return Err(naming(group, granary_offline_store::Error::RowsUnordered));
         }

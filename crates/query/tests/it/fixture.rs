@@ -8,7 +8,10 @@ use arrow::array::{
 };
 use arrow::ipc::reader::StreamReader;
 use arrow::util::display::{ArrayFormatter, FormatOptions};
-use deltalake_core::operations::write::SchemaMode;
+use deltalake_core::DeltaTable;
+use deltalake_core::kernel::transaction::{CommitBuilder, TableReference};
+use deltalake_core::kernel::{Action, Transaction};
+use deltalake_core::protocol::DeltaOperation;
 use granary_auth::Caller;
 use granary_catalog::CatalogView;
 use granary_offline_store::{
@@ -216,53 +219,28 @@ impl Fixture {
         write_file(&self.table("customers").await, file, &imported_batch(rows));
     }
 
-    /// Appends rows as another Delta writer would.
-    pub(crate) async fn append_by_delta(&mut self, group: &str, rows: &[Imported]) {
-        let table = self.table(group).await.delta().clone();
-        let written = table.write([imported_batch(rows)]).with_schema_mode(SchemaMode::Merge).await;
-        written.expect("a commit");
+    /// Runs `UPDATE customers SET column = value` as another Delta writer, and records that as version 0.1.0 did, with these
+    /// of its times.
+    pub(crate) async fn update_under_first_release(&mut self, column: &str, value: &str, times: &[&str]) {
+        let update = self.table("customers").await.delta().clone().update().with_update(column, value);
+        let (delta, _) = update.await.expect("a commit");
+        let now_ms = Runtime::system().now_micros() / 1_000;
+        record_as_first_release(
+            &delta,
+            times.iter().map(|name| Transaction::new(format!("granary.log.{name}"), now_ms)).collect(),
+        )
+        .await;
     }
 
-    /// Replaces the rows of `customers` that fulfil a condition, as another Delta writer would.
-    pub(crate) async fn replace_by_delta(&mut self, condition: &str, rows: &[Imported]) {
-        let write = self.table("customers").await.delta().clone().write([imported_batch(rows)]);
-        let write =
-            write.with_schema_mode(SchemaMode::Merge).with_save_mode(deltalake_core::protocol::SaveMode::Overwrite);
-        write.with_replace_where(condition).await.expect("a commit");
-    }
-
-    /// Runs `UPDATE customers SET column = value`, as another Delta writer would.
-    pub(crate) async fn update_by_delta(&mut self, column: &str, value: &str) {
-        self.table("customers").await.delta().clone().update().with_update(column, value).await.expect("a commit");
-    }
-
-    /// Runs `RESTORE customers`, as another Delta writer would.
-    pub(crate) async fn restore_by_delta(&mut self, version: u64) {
-        self.table("customers")
-            .await
-            .delta()
-            .clone()
-            .restore()
-            .with_version_to_restore(version)
-            .await
-            .expect("a commit");
-    }
-
-    /// Sets a property of `customers`, as another Delta writer would.
-    pub(crate) async fn set_property_by_delta(&mut self, name: &str, value: &str) {
-        let change = self.table("customers").await.delta().clone().set_tbl_properties().with_raise_if_not_exists(false);
-        change.with_properties([(name.to_owned(), value.to_owned())].into()).await.expect("a commit");
-    }
-
-    /// Scans `customers` for external files.
-    pub(crate) async fn scan(&mut self) {
-        self.table("customers").await.import_external_files(&mut RejectedFiles::default()).await.expect("a scan");
-    }
-
-    /// Rewrites all files into one, as another Delta writer would.
-    pub(crate) async fn compact_by_delta(&mut self, group: &str) {
-        let (_, metrics) = self.table(group).await.delta().clone().optimize().await.expect("a commit");
+    /// Rewrites all files into one as another Delta writer, and records that as version 0.1.0 did.
+    pub(crate) async fn compact_under_first_release(&mut self, group: &str) {
+        let (delta, metrics) = self.table(group).await.delta().clone().optimize().await.expect("a commit");
         assert!(metrics.num_files_added <= 1, "{metrics:?}");
+        record_as_first_release(&delta, Vec::new()).await;
+    }
+
+    pub(crate) async fn accept_loss(&mut self) {
+        self.warehouse.accept_lost_changes(self.catalog.group("customers").expect("a group")).await.expect("a commit");
     }
 
     pub(crate) async fn table(&self, group: &str) -> OfflineTable {
@@ -382,4 +360,12 @@ fn write_file(table: &OfflineTable, file: &str, batch: &RecordBatch) {
     let (directory, bytes) = (table.url().to_file_path().expect("a local table"), writer.into_inner().expect("a file"));
     std::fs::write(directory.join("_new"), bytes).expect("a file");
     std::fs::rename(directory.join("_new"), directory.join(file)).expect("renamed");
+}
+
+async fn record_as_first_release(delta: &DeltaTable, mut transactions: Vec<Transaction>) {
+    let version = delta.version().expect("loaded").cast_signed() + 1;
+    transactions.push(Transaction::new("granary.log.ancestor.31", version << 31));
+    let commit = CommitBuilder::default().with_actions(transactions.into_iter().map(Action::Txn).collect());
+    let on = Some(delta.snapshot().expect("loaded") as &dyn TableReference);
+    commit.build(on, delta.log_store(), DeltaOperation::Update { predicate: None }).await.expect("a commit");
 }

@@ -1,6 +1,6 @@
 //! Rows that were imported from external files. SQL and joins must read them like Granary's own rows.
 
-use std::time::{SystemTime, UNIX_EPOCH};
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use granary_offline_store::Operation;
 use granary_proto::v1::PointInTimeJoinRequest;
@@ -121,18 +121,17 @@ async fn write_time_of_imported_rows_must_be_that_of_the_import_by_default() {
     assert_eq!(as_of(&mut fixture, "b", &times, true).await, ["-", "30", "30"]);
 }
 
-/// Other Delta writers append rows and rewrite files without notifying Granary.
 #[tokio::test]
-async fn rows_of_other_delta_writers_must_be_read_like_imported_rows() {
+async fn a_file_that_another_program_has_committed_under_the_first_release_must_be_read() {
     let mut fixture = Fixture::new().await;
     fixture.append("customers", vec![customer("a", "20", MARCH), customer("c", "50", MARCH)]).await;
-    fixture.append_by_delta("customers", &[imported("a", 21, MARCH), imported("b", 30, MARCH)]).await;
+    fixture.import("customers", "theirs.parquet", &[imported("a", 21, MARCH), imported("b", 30, MARCH)]).await;
     for _ in 0..2 {
         assert_eq!(latest(&mut fixture).await, [["a", "21"], ["b", "30"], ["c", "50"]]);
         assert_eq!(as_of(&mut fixture, "a", &["2024-04-01T00:00:00"], false).await, ["21"]);
         assert_eq!(fixture.sql("SELECT count(granary_sequence) FROM customers").await.expect("a count"), [["2"]]);
         // The new file has rows of both.
-        fixture.compact_by_delta("customers").await;
+        fixture.compact_under_first_release("customers").await;
     }
 }
 
@@ -209,20 +208,6 @@ async fn a_file_that_is_overwritten_with_the_same_size_must_not_be_read_before_t
     assert_eq!(fixture.sql(all).await.expect("the new content"), [["b", "22"], ["x", "50"]]);
 }
 
-#[tokio::test]
-async fn write_times_of_imports_that_another_program_has_mixed_must_be_refused_until_the_next_scan() {
-    let mut fixture = Fixture::new().await;
-    fixture.import("customers", "first.parquet", &[imported("a", 21, MARCH)]).await;
-    fixture.import("customers", "second.parquet", &[imported("a", 22, MARCH)]).await;
-    fixture.compact_by_delta("customers").await;
-    assert_eq!(fixture.sql("SELECT sum(age) FROM customers WHERE NOT is_deleted").await.expect("features"), [["43"]]);
-    let refusal =
-        fixture.sql("SELECT age FROM customers ORDER BY write_time DESC LIMIT 1").await.expect_err("no order");
-    assert!(refusal.message().contains("wait for the next scan"), "{refusal}");
-    fixture.import("customers", "third.parquet", &[imported("b", 30, MARCH)]).await;
-    assert_eq!(latest(&mut fixture).await, [["a", "22"], ["b", "30"]]);
-}
-
 /// The message with which a join of the record `a` is refused.
 async fn refusal_of_join(fixture: &mut Fixture) -> String {
     refusal_of(fixture, false).await
@@ -240,64 +225,6 @@ async fn refusal_of(fixture: &mut Fixture, only_written_by_cut_off: bool) -> Str
 }
 
 #[tokio::test]
-async fn what_was_known_before_an_update_must_be_refused_until_the_update_is_accepted() {
-    let (mut fixture, before, after) = (Fixture::new().await, ["2024-04-01T00:00:00"], ["2100-01-01T00:00:00"]);
-    fixture.append("customers", vec![customer("a", "20", MARCH)]).await;
-    for age in ["21", "22"] {
-        fixture.update_by_delta("age", "age + 1").await;
-        let refusal = refusal_of(&mut fixture, true).await;
-        assert!(refusal.contains("their earlier values are gone"), "{refusal}");
-        fixture.append("customers", vec![customer("b", "30", MARCH)]).await;
-        fixture.scan().await;
-        assert_eq!(refusal_of(&mut fixture, true).await, refusal);
-        assert_eq!(as_of(&mut fixture, "a", &before, false).await, [age]);
-        assert_eq!(as_of(&mut fixture, "a", &after, true).await, [age]);
-
-        let last_ms = refusal.rsplit(' ').next().expect("a word");
-        fixture.set_property_by_delta("granary.updatesAcceptedUntil", last_ms).await;
-        assert_eq!(as_of(&mut fixture, "a", &before, true).await, [age]);
-    }
-}
-
-async fn accept_updates(fixture: &mut Fixture) {
-    fixture.set_property_by_delta("granary.updatesAcceptedUntil", &i64::MAX.to_string()).await;
-}
-
-#[tokio::test]
-async fn a_restore_must_keep_the_moments_of_imports_and_be_accepted_if_it_removes_events() {
-    let (mut fixture, april) = (Fixture::new().await, ["2024-04-01T00:00:00"]);
-    fixture.import("customers", "first.parquet", &[imported("a", 1, MARCH)]).await;
-    fixture.import("customers", "second.parquet", &[imported("b", 2, MARCH)]).await;
-    let before = write_times(&mut fixture).await;
-    fixture.compact_by_delta("customers").await;
-    let compacted = fixture.table("customers").await.version();
-    fixture.append("customers", vec![Event { stamp: now(), ..customer("a", "3", MARCH) }]).await;
-    // The put is then in a file that Granary did not write.
-    fixture.update_by_delta("age", "age").await;
-    fixture.restore_by_delta(compacted).await;
-    fixture.scan().await;
-    assert!(refusal_of_join(&mut fixture).await.contains("may have undone acknowledged writes"));
-    accept_updates(&mut fixture).await;
-    assert_eq!(as_of(&mut fixture, "a", &april, false).await, ["1"]);
-    assert_eq!(write_times(&mut fixture).await, before);
-}
-
-#[tokio::test]
-async fn a_retention_that_a_restore_brings_back_must_remove_nothing_until_it_is_accepted() {
-    let mut fixture = Fixture::new().await;
-    fixture.append("customers", vec![customer("a", "20", MARCH)]).await;
-    fixture.set_property_by_delta("granary.retentionSeconds", "86400").await;
-    let with_retention = fixture.table("customers").await.version();
-    fixture.set_property_by_delta("granary.retentionSeconds", "0").await;
-    fixture.update_by_delta("age", "age + 1").await;
-    fixture.restore_by_delta(with_retention).await;
-    let refusal = fixture.table("customers").await.apply_retention().await.expect_err("a lifted retention");
-    assert!(refusal.to_string().contains("may have undone acknowledged writes"), "{refusal}");
-    accept_updates(&mut fixture).await;
-    assert_eq!(fixture.table("customers").await.apply_retention().await.expect("an accepted retention"), 1);
-}
-
-#[tokio::test]
 async fn a_changed_copy_of_a_put_must_be_refused() {
     let mut fixture = Fixture::new().await;
     fixture.append("customers", vec![customer("a", "20", MARCH)]).await;
@@ -306,59 +233,13 @@ async fn a_changed_copy_of_a_put_must_be_refused() {
 }
 
 #[tokio::test]
-async fn a_correction_whose_order_an_update_has_lost_must_be_refused() {
-    for (column, value) in
-        [("age", "age * 100"), ("age", "age + 1"), ("age", "5 - age"), ("event_time", "'2024-02-01T00:00:00Z'")]
-    {
-        let mut fixture = Fixture::new().await;
-        fixture.import("customers", "first.parquet", &[imported("a", 2, MARCH), imported("b", 0, MARCH)]).await;
-        fixture.import("customers", "second.parquet", &[imported("a", 3, MARCH)]).await;
-        fixture.update_by_delta(column, value).await;
-        fixture.scan().await;
-        assert!(refusal_of_join(&mut fixture).await.contains("their order is lost"), "{value}");
-        let refusal = fixture.sql("SELECT * FROM customers").await.expect_err("no latest row");
-        assert!(refusal.message().contains("their order is lost"), "{refusal}");
-        let unordered = fixture.sql("SELECT id FROM \"customers$raw\" WHERE granary_operation = 'unordered'").await;
-        assert_eq!(unordered.expect("rows"), [["a"], ["a"]], "{value}");
-        fixture.update_by_delta("age", "age").await;
-        let refusal = fixture.sql("SELECT * FROM customers").await.expect_err("a file that no scan has read");
-        assert!(refusal.message().contains("their order is lost"), "{refusal}");
-        let deletion = fixture.table("customers").await.delta().clone().delete();
-        deletion.with_predicate("granary_operation = 'unordered'").await.expect("a commit");
-        fixture.import("customers", "right.parquet", &[imported("a", 7, MARCH)]).await;
-        assert_eq!(latest(&mut fixture).await[0], ["a", "7"]);
-    }
-}
-
-#[tokio::test]
-async fn events_that_another_program_has_changed_in_part_must_be_refused() {
-    for (column, value, joined) in
-        [("is_deleted", "true", ["-", "-"]), ("event_time", "'2024-05-01T00:00:00Z'", ["-", "21"])]
-    {
-        let (mut fixture, times) = (Fixture::new().await, ["2024-04-01T00:00:00", "2024-06-01T00:00:00"]);
-        fixture.append("customers", vec![customer("a", "20", MARCH)]).await;
-        fixture.update_by_delta("age", "age + 1").await;
-        assert_eq!(as_of(&mut fixture, "a", &times, false).await, ["21", "21"]);
-        fixture.update_by_delta(column, value).await;
-        for _ in 0..2 {
-            assert!(refusal_of_join(&mut fixture).await.contains("has changed the event time or is_deleted"));
-            fixture.sql("SELECT * FROM customers").await.expect_err("rows that contradict themselves");
-            fixture.scan().await;
-        }
-        fixture.update_by_delta("granary_event_time", "NULL").await;
-        assert_eq!(as_of(&mut fixture, "a", &times, false).await, joined);
-    }
-}
-
-#[tokio::test]
 async fn rows_that_differ_without_an_order_must_be_refused_until_a_file_corrects_them() {
     let written = |age| Imported { written: Some(MARCH), ..imported("a", age, MARCH) };
-    for way in ["one file", "equal write times", "another writer"] {
+    for way in ["one file", "equal write times"] {
         let mut fixture = Fixture::new().await;
         let rows = [imported("a", 5, MARCH), imported("a", 1, MARCH), imported("b", 3, MARCH), imported("b", 3, MARCH)];
         match way {
             "one file" => fixture.import("customers", "rows.parquet", &rows).await,
-            "another writer" => fixture.append_by_delta("customers", &rows).await,
             _ => {
                 fixture.import("customers", "first.parquet", &[written(5), imported("b", 3, MARCH)]).await;
                 fixture.import("customers", "second.parquet", &[written(1)]).await;
@@ -373,56 +254,49 @@ async fn rows_that_differ_without_an_order_must_be_refused_until_a_file_corrects
     }
 }
 
-/// The write time of each row, in the order of record and age.
-async fn write_times(fixture: &mut Fixture) -> Vec<String> {
-    fixture.sql("SELECT granary_write_stamp FROM customers ORDER BY id, age").await.expect("rows").concat()
-}
-
 #[tokio::test]
-async fn rows_that_another_writer_inserts_during_a_rewrite_must_not_count_as_imported_earlier() {
+async fn a_commit_of_another_program_must_stop_sql_and_joins() {
     let mut fixture = Fixture::new().await;
-    fixture.import("customers", "first.parquet", &[imported("b", 1, MARCH), imported("c", 2, MARCH)]).await;
-    fixture.import("customers", "second.parquet", &[imported("b", 3, MARCH)]).await;
-    let before = write_times(&mut fixture).await;
-    fixture.replace_by_delta("id < 'c'", &[imported("a", 9, MARCH), imported("b", 4, MARCH)]).await;
-    assert!(refusal_of_join(&mut fixture).await.contains("may have undone acknowledged writes"));
-    accept_updates(&mut fixture).await;
-    assert!(refusal_of_join(&mut fixture).await.contains("wait for the next scan"));
-    fixture.scan().await;
-    assert_eq!(latest(&mut fixture).await, [["a", "9"], ["b", "4"], ["c", "2"]]);
-    let after = write_times(&mut fixture).await;
-    assert!(after[0] > before[1] && after[1] > before[1] && after[2] == before[2], "{before:?} {after:?}");
-}
-
-#[tokio::test]
-async fn a_row_whose_event_time_an_update_changes_must_keep_its_moment_or_be_refused() {
-    let mut fixture = Fixture::new().await;
-    fixture.import("customers", "first.parquet", &[imported("a", 1, MARCH)]).await;
-    fixture.import("customers", "second.parquet", &[imported("b", 2, MARCH)]).await;
-    let before = write_times(&mut fixture).await;
-    fixture.update_by_delta("event_time", "'2024-02-01T00:00:00Z'").await;
-    fixture.scan().await;
-    assert_eq!(write_times(&mut fixture).await, before);
-
-    fixture.import("customers", "third.parquet", &[imported("c", 3, MARCH)]).await;
-    fixture.import("customers", "fourth.parquet", &[imported("d", 4, MARCH)]).await;
-    fixture.update_by_delta("id", "CASE id WHEN 'c' THEN 'a' ELSE id END").await;
-    fixture.scan().await;
-    assert!(refusal_of_join(&mut fixture).await.contains("their order is lost"));
-}
-
-#[tokio::test]
-async fn a_put_and_a_delete_with_equal_features_must_keep_their_order_in_a_compaction() {
-    for (deleted_last, expected) in [(true, "-"), (false, "1")] {
-        let mut fixture = Fixture::new().await;
-        let row = |deleted| Imported { deleted: Some(deleted), ..imported("a", 1, MARCH) };
-        fixture.import("customers", "first.parquet", &[row(!deleted_last)]).await;
-        fixture.import("customers", "second.parquet", &[row(deleted_last)]).await;
-        // Sorts the rows of both files, so that the later row comes first in one of the cases.
-        let table = fixture.table("customers").await.delta().clone();
-        let by_flag = deltalake_core::operations::optimize::OptimizeType::ZOrder(vec!["is_deleted".to_owned()]);
-        table.optimize().with_type(by_flag).await.expect("a commit");
-        fixture.scan().await;
-        assert_eq!(as_of(&mut fixture, "a", &["2024-04-01T00:00:00"], false).await, [expected]);
+    fixture.append("customers", vec![customer("a", "20", MARCH)]).await;
+    assert_eq!(latest(&mut fixture).await, [["a", "20"]]);
+    fixture.table("customers").await.delta().clone().delete().await.expect("a commit");
+    let refusal = fixture.sql("SELECT * FROM customers").await.expect_err("a stopped table");
+    for message in [refusal.message(), &refusal_of_join(&mut fixture).await] {
+        assert!(message.contains("another program has committed version 2 of the table of customers"), "{message}");
     }
+}
+
+#[tokio::test]
+async fn what_was_known_before_an_update_under_the_first_release_must_be_refused_until_the_loss_is_accepted() {
+    let (mut fixture, before, after) = (Fixture::new().await, ["2024-04-01T00:00:00"], ["2100-01-01T00:00:00"]);
+    fixture.append("customers", vec![customer("a", "20", MARCH)]).await;
+    fixture.update_under_first_release("age", "age + 1", &["firstUpdateAt", "lastUpdateAt"]).await;
+    fixture.append("customers", vec![customer("b", "30", MARCH)]).await;
+    let refusal = refusal_of(&mut fixture, true).await;
+    assert!(refusal.contains("their earlier values are gone"), "{refusal}");
+    assert_eq!(as_of(&mut fixture, "a", &before, false).await, ["21"]);
+    assert_eq!(as_of(&mut fixture, "a", &after, true).await, ["21"]);
+    fixture.accept_loss().await;
+    assert_eq!(as_of(&mut fixture, "a", &before, true).await, ["21"]);
+}
+
+#[tokio::test]
+async fn writes_that_were_undone_under_the_first_release_must_stop_joins_and_the_retention() {
+    let mut fixture = Fixture::new().await;
+    fixture.append("customers", vec![customer("a", "20", MARCH)]).await;
+    fixture.update_under_first_release("age", "age + 1", &["firstUpdateAt", "lastUpdateAt", "lastUndoAt"]).await;
+    assert!(refusal_of_join(&mut fixture).await.contains("may have undone acknowledged writes"));
+    fixture.table("customers").await.set_retention(Duration::from_hours(24)).await.expect("a commit");
+    let refusal = fixture.table("customers").await.apply_retention().await.expect_err("it may be an undone setting");
+    assert!(refusal.to_string().contains("may have undone acknowledged writes"), "{refusal}");
+    fixture.accept_loss().await;
+    assert_eq!(as_of(&mut fixture, "a", &["2024-04-01T00:00:00"], false).await, ["21"]);
+}
+
+#[tokio::test]
+async fn a_row_whose_order_was_lost_under_the_first_release_must_be_refused() {
+    let mut fixture = Fixture::new().await;
+    fixture.append("customers", vec![customer("a", "20", MARCH)]).await;
+    fixture.update_under_first_release("granary_operation", "'unordered'", &[]).await;
+    assert!(refusal_of_join(&mut fixture).await.contains("their order is lost"));
 }

@@ -227,7 +227,7 @@ async fn imported_rows_must_be_read_as_they_were_or_not_at_all() {
     fixture.import("customers", "part-1.parquet", &imported(31)).await;
     let both = "SELECT (SELECT max(age) FROM T FOR VERSION AS OF 2) a, (SELECT max(age) FROM T FOR VERSION AS OF 3) b";
     assert_eq!(row(&mut fixture, both).await.expect("two versions"), "30 31");
-    fixture.compact_by_delta("customers").await;
+    fixture.compact_under_first_release("customers").await;
     assert_eq!(fixture.sql(&format!("{select} FOR VERSION AS OF 2 WHERE NOT is_deleted")).await.expect("a row"), then);
     let file = directory(&fixture).await.join("part-1.parquet");
     std::fs::write(&file, "other rows").expect("overwritten");

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use granary_offline_store::{Operation, RejectedFiles};
+use granary_offline_store::Operation;
 use granary_types::{Ttl, TtlUnit, WriteStamp};
 
 use crate::fixture::{Event, Fixture, Imported, put};
@@ -97,12 +97,7 @@ async fn reverted_events_and_their_markers_are_left_out_whoever_rewrites_the_fil
     assert_eq!(rows(&mut fixture, "customers FOR VERSION AS OF 1").await, "a01p a05p a06p b05p");
     assert_eq!(rows(&mut fixture, r#""customers$raw""#).await, "a01p a03p a05p a05r a06p a07p a07r b05p");
 
-    fixture.compact_by_delta("customers").await;
-    assert_eq!(rows(&mut fixture, "customers").await, expected);
-    let mut table = fixture.table("customers").await;
-    table.import_external_files(&mut RejectedFiles::default()).await.expect("a scan");
-    let stamps: Vec<_> = table.markers().await.expect("markers").iter().map(|it| it.reverted_stamps).collect();
-    assert_eq!(stamps, [Some((WriteStamp(2_000), WriteStamp(4_000)))]);
+    fixture.compact_under_first_release("customers").await;
     assert_eq!(rows(&mut fixture, "customers").await, expected);
 }
 

@@ -16,8 +16,8 @@ const WAITING_FILES: &str = "external files that the table lacks are imported as
 #[derive(Debug, Args)]
 #[command(after_help = "\
 The compactor does not write to a table that was deleted, truncated, or replaced by an older copy; `granary status`
-names it. If you can, restore the table instead. Without --yes this command only shows what is missing. Move a damaged
-table away first.
+names it. If you can, restore the table instead. Move a damaged table away first. The command also takes back the commits
+of other programs, which stop a table too. Without --yes it only shows what it would do.
 
 Example:
   granary offline accept-data-loss users --yes")]
@@ -39,17 +39,22 @@ pub(super) async fn run(
 fn text(group: &str, response: &AcceptDataLossResponse) -> String {
     let AcceptDataLossResponse { accepted, ref lost, has_lost_loads, has_replaced_commits, has_waiting_files, .. } =
         *response;
+    if let (Some(first), Some(last)) = (response.foreign_versions.first(), response.foreign_versions.last()) {
+        let versions = if first == last { format!("version {first}") } else { format!("versions {first} to {last}") };
+        let what = if accepted { "took back" } else { "repeat with --yes to take back" };
+        return format!(
+            "{group}: {what} all rows and settings that another program has added, changed or deleted in {versions}"
+        );
+    }
     let loads = match (has_lost_loads, accepted) {
         (false, _) => String::new(),
         (true, false) => {
             format!(
-                "{group}: loads, imports, purges, settings or commits of other programs are missing, accept their loss with --yes\n"
+                "{group}: loads, imports, purges, settings or replaced rows are missing, accept their loss with --yes\n"
             )
         }
         (true, true) => {
-            format!(
-                "{group}: accepted the loss: repeat the loads (with --again), purges, reverts and changes by other programs since the copy\n"
-            )
+            format!("{group}: accepted the loss: repeat the loads (with --again), purges and reverts since the copy\n")
         }
     };
     let loads = if has_replaced_commits { format!("{group}: {REPLACED_COMMITS}\n{loads}") } else { loads };

@@ -94,7 +94,7 @@ async fn imported_files(
     let table = if group.offline.is_some() { warehouse.existing_table(group).await? } else { None };
     let Some(table) = table else { return Ok(json!({})) };
     table.check_imports().await?;
-    Ok(table.import_stamps().await?.iter().map(|(path, stamp)| (path.clone(), stamp.micros())).collect())
+    Ok(table.import_stamps()?.iter().map(|(path, stamp)| (path.clone(), stamp.micros())).collect())
 }
 
 fn table_url(warehouse: &Warehouse, group: &FeatureGroup) -> Option<String> {
